@@ -267,6 +267,12 @@ class Settings:
         "frequently used).",
         parse_choice(*CACHE_POLICIES),
     )
+    cache_initial_eviction: str = _setting(
+        "",
+        "What a full cache evicts: volatile-first, noeviction, volatile-lru or allkeys-lru. It applies only if the "
+        "cluster's policy was never set.",
+        parse_choice("volatile-first", "noeviction", "volatile-lru", "allkeys-lru"),
+    )
     cache_lines_max: int = _setting(
         100_000, "Maximum number of cache lines that this node serves from memory.", bounds=(1, 100_000_000)
     )

@@ -249,9 +249,9 @@ def of_fixed() -> Iterator[str]:
     yield "| group | limit | value | when full | what |"
     yield "|---|---|---|---|---|"
     for group, limits in FIXED_LIMITS.items():
-        defaults = SERVICES[group].replicated().limits.in_force
+        machine = SERVICES[group].machine()
         for limit in limits:
-            (value,) = _sized(limit.name, limit.value(defaults))
+            (value,) = _sized(limit.name, limit.value(machine))
             yield f"| {group} | `{limit.name}` | {value} | {limit.when_full} | {limit.what} |"
 
 

@@ -240,6 +240,8 @@ CACHE = Board("mufakat-cache", "Mufakat: cache", "Cache hits and the cost of coh
         Panel("Reads that wait for a fill", "Another client computes the value.",
               {"{{instance}}": "cache_fill_waiting{@}"}),
         Panel("Watching clients", "They are notified of each change.", {"{{instance}}": "cache_watching{@}"}),
+        Panel("Permanent keys evicted", "Redis strings without an expiry that the default policy had to evict.",
+              {"keys": "max(rate(cache_permanent_evicted_total{@}[rate]))"}, "ops"),
     ),
 ))  # fmt: skip
 

@@ -24,6 +24,7 @@ from mufakat_server.services.api.operation import Event, Operations, get, post
 from mufakat_server.services.cache import GROUP, answers, bodies
 from mufakat_server.services.cache.cursors import check_cursor
 from mufakat_server.services.cache.elements import elements_of
+from mufakat_server.services.cache.eviction import watch_evictions
 from mufakat_server.services.cache.layouts import BITMAP
 from mufakat_server.services.cache.listing import page_of, row_of
 from mufakat_server.services.cache.local.changes import Changes
@@ -58,6 +59,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     node.withheld = invalidations
     node.queries.answer = invalidations.answer
     _attach_parts(context, node, coherence)
+    watch_evictions(context, node)
 
 
 def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:

@@ -8,6 +8,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.api.operation import Operations
 from mufakat_server.services.api.table import Table
+from mufakat_server.services.cache import eviction
 from mufakat_server.services.cache import operations as cache_operations
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.lock import operations as lock_operations
@@ -45,7 +46,7 @@ class Service:
     operations: Operations
     #: Registers gauges and listeners. Called once at startup, before the first entry is applied.
     attach: Callable[[NodeContext, RaftNode], None]
-    #: An optional background task that runs as long as the node does.
+    #: An optional background task. It may run as long as the node does.
     chore: Callable[[NodeContext, RaftNode], Coroutine[Any, Any, None]] | None = None
     #: True if nodes cache values locally. The response to a write then waits until the old copies are invalid.
     has_leases: bool = False
@@ -62,9 +63,10 @@ SERVICES: dict[str, Service] = {
     ),
     "queue": Service(QueueMachine, Version0QueueMachine, queue_table, queue_operations.attach, run_leader_tasks),
     "cache": Service(
-        CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach, has_leases=True
+        CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach,
+        eviction.set_initial_policy, has_leases=True,
     ),
-}
+}  # fmt: skip
 
 #: All operations of the API, including those of groups that a particular node does not host.
 OPERATIONS = Table(
@@ -79,6 +81,7 @@ OPERATIONS = Table(
         *limits.operations,
         *connection_operations,
         *(each for service in SERVICES.values() for each in service.operations),
+        *eviction.operations,
         *item_history_operations,
     ]
 )

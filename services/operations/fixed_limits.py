@@ -11,7 +11,6 @@ from mufakat_server.services.cache.replicated import (
     fill_leases,
     kept_replies,
     last_commits,
-    pinned,
     removals,
     scripts,
     uploads,
@@ -30,8 +29,8 @@ from mufakat_server.services.replicated.limits import WhenFull
 
 class FixedLimit(NamedTuple):
     name: str
-    #: A number, or the name of a replicated limit and a fraction of it.
-    size: int | tuple[str, float]
+    #: A number, or a function of the service's state machine.
+    size: int | Callable[[Any], int]
     when_full: WhenFull
     what: str
     #: Returns the usage. None if the limit applies per item, or if the table is always full.
@@ -39,8 +38,8 @@ class FixedLimit(NamedTuple):
     #: The class of the node's local state that `usage` reads. By default, it reads the service's state machine.
     part: type | None = None
 
-    def value(self, in_force: Mapping[str, int]) -> int:
-        return self.size if isinstance(self.size, int) else int(in_force[self.size[0]] * self.size[1])
+    def value(self, machine: Any) -> int:
+        return self.size if isinstance(self.size, int) else self.size(machine)
 
     def used(self, machine: Any, parts: Mapping[type, Any]) -> int | None:
         source = machine if self.part is None else parts.get(self.part)
@@ -54,7 +53,7 @@ def _cancellations(usage: Callable[[Any], int], part: type) -> FixedLimit:
 
 _LOCK = (
     FixedLimit(
-        "period_bytes_max", ("bytes_max", PERIODS_QUOTA), "rejects",
+        "period_bytes_max", lambda machine: int(machine.limits.in_force["bytes_max"] * PERIODS_QUOTA), "rejects",
         "Bytes of done periods, a quarter of `bytes_max`.", lambda machine: machine.period_bytes,
     ),
     FixedLimit("node_deadlocks_max", REMEMBERED_MAX, "evicts", "Recent deadlocks that one node shows."),
@@ -97,12 +96,14 @@ _QUEUE = (
 
 _CACHE = (
     FixedLimit(
-        "pinned_lines_max", ("lines_max", 1 / pinned.PINNED_QUOTA_DIVISOR), "rejects",
-        "Keys that are never evicted, half of `lines_max`.", lambda machine: machine.pinned_usage()[0],
+        "pinned_lines_max", lambda machine: machine.protected_quota("lines_max"), "rejects",
+        "Keys that the eviction policy protects: half of `lines_max`, or 7/8 unless the policy is `volatile-first`.",
+        lambda machine: machine.protected_usage()[0],
     ),
     FixedLimit(
-        "pinned_bytes_max", ("bytes_max", 1 / pinned.PINNED_QUOTA_DIVISOR), "rejects",
-        "Bytes of keys that are never evicted, half of `bytes_max`.", lambda machine: machine.pinned_usage()[1],
+        "pinned_bytes_max", lambda machine: machine.protected_quota("bytes_max"), "rejects",
+        "Bytes of keys that the eviction policy protects: the same share of `bytes_max`.",
+        lambda machine: machine.protected_usage()[1],
     ),
     FixedLimit(
         "script_bytes_max", scripts.SCRIPTS_BYTES_MAX, "evicts",

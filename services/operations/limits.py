@@ -144,8 +144,7 @@ def _replicated(context: NodeContext, group: str) -> dict[str, ShownLimit]:
 
 def _fixed(context: NodeContext, group: str) -> dict[str, LimitUsage]:
     inner = machine_of(context.nodes[group]).inner
-    in_force = inner.limits.in_force
     return {
-        each.name: LimitUsage(each.value(in_force), each.used(inner, context.parts), each.what, each.when_full)
+        each.name: LimitUsage(each.value(inner), each.used(inner, context.parts), each.what, each.when_full)
         for each in FIXED_LIMITS[group]
     }

@@ -54,7 +54,7 @@ def _rules(read: Read, names: str) -> dict[str, Read]:
 _NAMES: dict[str, Read] = {
     # These responses have counts for the whole node or group, but no names.
     **_rules(_nothing, "node.health node.livez node.readyz node.status node.elections node.history"),
-    "node.backups": _nothing,
+    **_rules(_nothing, "node.backups cache.eviction"),
     # The list operations filter their results by the token's prefixes. `queue.cancel_move` has its own check below.
     **_rules(_nothing, "lock.list queue.list queue.schedules cache.lines queue.cancel_move"),
     **_rules(_lock, "lock.acquire lock.release lock.renew lock.force_release lock.validate lock.status lock.graph"),

@@ -18,6 +18,8 @@ class StagedChange(Struct, frozen=True, gc=False):
     is_pinned: bool = False
     #: How the key is removed: None for a plain deletion, `TRANSIENT` or `MOVED`.
     removal: int | None = None
+    #: True if the key is written because it was missing, as a lock is.
+    is_claim: bool = False
 
     def stays_pinned(self, ttl_ms: int | None) -> bool:
         """Returns True if the key is pinned and stays so with this time to live. Removing an expiry unpins a key."""

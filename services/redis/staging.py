@@ -5,8 +5,8 @@ collects the changes. These become one commit, which succeeds only if no row has
 All methods are synchronous, so the same code runs a command alone, in a pipeline, in `MULTI` and in a script.
 
 A *collection* is a value with elements, such as a list or hash. A *splice* replaces a range of its elements. A
-*draft* is a collection with its uncommitted splices. A *pinned* key is never evicted. *Messages* are for Pub/Sub.
-A *long run* is a second attempt at a slow command, during which the command may pause to let other tasks run.
+*draft* is a collection with its uncommitted splices. By default, no *pinned* key is evicted. *Messages* are for
+Pub/Sub. A *long run* is a second attempt at a slow command, during which it may pause to let other tasks run.
 """
 
 from collections.abc import Callable, Iterator, KeysView
@@ -19,7 +19,14 @@ from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, SupersededLine
 from mufakat_server.services.cache.replicated.collection import Collection, Splice
-from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Message
+from mufakat_server.services.cache.replicated.commands import (
+    DRAINING,
+    KEEP_EXPIRY,
+    KEEP_VALUE,
+    MOVED,
+    TRANSIENT,
+    Message,
+)
 from mufakat_server.services.cache.replicated.scripts import FLUSH, digest_of
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.cache.request_limits import limits_of
@@ -28,6 +35,7 @@ from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.drafts import Draft
 from mufakat_server.services.redis.errors import wrong_type
 from mufakat_server.services.redis.expiries import StoredTtl
+from mufakat_server.services.redis.intents import Intent
 from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
 from mufakat_server.services.redis.names import name_of
 from mufakat_server.services.redis.replies import RedisError
@@ -110,9 +118,8 @@ class StagedChanges:
         self.loaded: dict[str, bytes | None] = {}
         #: Number of commands in the batch, and their total cost in steps.
         self.commands = self.steps = 0
-        #: True if all writing commands so far consume elements, as `LPOP` does. Pinned keys may then exceed their
-        #: quota by a fixed reserve, so that workers can still empty a job queue when the cache is full.
-        self.uses_reserve = True
+        #: The lowest purpose of the commands. A full cache rejects producers before workers.
+        self.purpose = DRAINING
         # The remaining attributes describe the current command, transaction or script.
         self.database = 0
         #: The client for permission checks. None skips them; `FLUSHDB`, for example, selects only permitted keys.
@@ -126,8 +133,7 @@ class StagedChanges:
         self._bytes, self._pause_steps = 0, SLICE_STEPS
         #: Whether the command needed a script that this node does not know, and whether it called `replica()`.
         self.misses_script = self.reads_replica = False
-        #: Whether the command consumes elements (see `uses_reserve`), and whether it has changed a collection.
-        self.consumes = self._has_spliced = False
+        self.intent = Intent()
         #: The undo log has the previous change of each changed key: since `begin`, and since each open savepoint.
         self._undo_log: list[dict[str, StagedChange | None]] = [{}]
         self._changes_count = 0
@@ -160,7 +166,8 @@ class StagedChanges:
         self.versions, self.names, self.call = {}, {}, None
         self.script_steps = self.work_steps = self._bytes = 0
         self._pause_steps = SLICE_STEPS
-        self.misses_script = self.reads_replica = self.consumes = self._has_spliced = False
+        self.misses_script = self.reads_replica = False
+        self.intent = Intent()
         self._undo_log, self._loaded_before = [{}], self.loaded
         self._first_mark = 0, len(self.messages), 0
 
@@ -203,14 +210,9 @@ class StagedChanges:
         changed = self.changed_names()
         self.commands += 1
         self.steps += max(self.script_steps, self.work_steps)
-        self.uses_reserve &= self.consumes or not changed
-        if self._has_spliced and len(changed) > 1:
-            # Collections are never evicted. Also pin the strings without a TTL that were written with them, because
-            # job queue libraries keep counters there, such as the next job id.
-            for name in changed if self.long_run is None else self.long_run.paced(changed):
-                change = self.changes[name]
-                if isinstance(change.value, bytes) and change.ttl_ms in (None, KEEP_EXPIRY):
-                    self.changes[name] = replace(change, is_pinned=True)
+        if changed:
+            names = changed if self.long_run is None else self.long_run.paced(changed)
+            self.purpose = min(self.purpose, self.intent.conclude(self.changes, names, self.context))
 
     def reject(self) -> None:
         """Discards the current command: undoes everything since `begin`."""
@@ -280,6 +282,13 @@ class StagedChanges:
         row = self._row(name)
         return None if row is None else row.value
 
+    def exists(self, key: bytes) -> bool:
+        """Returns whether the key exists. If it does not and the command then writes it, the key may be a lock."""
+        if self.stored(key) is not None:
+            return True
+        self.intent.missing[self.name(key)] = None
+        return False
+
     def get(self, key: bytes) -> bytes | None:
         """Returns a string as Redis clients see it, or None for a missing key. Raises WRONGTYPE for other types."""
         stored = self.stored(key)
@@ -348,6 +357,7 @@ class StagedChanges:
             return
         if isinstance(stored, Draft):
             self.spend(SPLICE_STEPS * stored.splices)
+            self.intent.has_collections = True
         self.spend_bytes(len(stored))
         before = self.changes.get(name)
         if before is not None:
@@ -357,7 +367,8 @@ class StagedChanges:
         elif ttl_ms == KEEP_EXPIRY and name not in self.versions:
             # The next batch predicts the new expiry from this row, so the commit must check its version.
             self._row(name)
-        self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned))
+        is_claim = before is not None and before.is_claim and isinstance(stored, bytes) and before.value == stored
+        self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned, is_claim=is_claim))
 
     def edit(self, key: bytes, value: bytes) -> None:
         """Replaces the value of a key, and keeps its expiry and tags."""
@@ -369,15 +380,16 @@ class StagedChanges:
         self._check_upgraded()
         self.spend(SPLICE_STEPS)
         after, name = before.splice(*splice), self.name(key)
-        self._has_spliced = True
+        self.intent.has_collections = True
+        self.intent.counts.setdefault(name, before.root.count)
         if not after.root.count:
             self.remove(key)
             return after
         draft = self._draft(name, before)
         changed, earlier = draft.after(splice, after), self.changes.get(name)
         self.spend((changed.size - draft.size) // BYTES_PER_STEP)
-        ttl_ms = KEEP_EXPIRY if earlier is None else earlier.ttl_ms
-        self._change(name, StagedChange(changed, ttl_ms, self._tags(name)))
+        ttl_ms, is_claim = (KEEP_EXPIRY, False) if earlier is None else (earlier.ttl_ms, earlier.is_claim)
+        self._change(name, StagedChange(changed, ttl_ms, self._tags(name), is_claim=is_claim))
         return after
 
     def expire(self, key: bytes, ttl_ms: int | None) -> None:
@@ -387,7 +399,7 @@ class StagedChanges:
             return
         name = self.name(key)
         before = self.changes.get(name) or StagedChange(KEEP_VALUE)
-        self._change(name, StagedChange(before.value, ttl_ms, before.tags, before.stays_pinned(ttl_ms)))
+        self._change(name, replace(before, ttl_ms=ttl_ms, is_pinned=before.stays_pinned(ttl_ms)))
 
     def remove(self, key: bytes, *, is_deletion: bool = True) -> None:
         """Removes a key. `is_deletion=False` suppresses the keyspace notification `del`, as `RENAME` requires."""

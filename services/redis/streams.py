@@ -136,6 +136,7 @@ class Stream(Container):
         last_id = state.last_id.to_bytes(ID_BYTES)
         keys, values = [STREAM_STATE], [pack_known((last_id, state.deleted_id.to_bytes(ID_BYTES), state.added))]
         if fields is not None:
+            self.staged.intent.enqueues = True
             keys, values = [ENTRY + last_id, *keys], [pack_known(fields), *values]
         self.splice(max(0, self.count - 1), self.count, keys, values)
 

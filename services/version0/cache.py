@@ -40,7 +40,7 @@ class Version0CacheMachine(CacheMachine):
         """Transfers all state to the machine `to`, which uses the current rules. These rules count more bytes per
         line. The memory limit `bytes_max` is raised by the total increase, so that the lines still fit."""
         vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
-        to._bytes = sum(map(to._bytes_of, to._lines.values()))
+        to._bytes = sum(map(to._bytes_of, to._lines.unpinned()))
         more = to.used()["bytes_max"] - self.used()["bytes_max"]
         to.limits.set((("bytes_max", to.limits.in_force["bytes_max"] + more),))
 

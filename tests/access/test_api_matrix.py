@@ -36,6 +36,8 @@ REQUESTS = {
     "admin.repair": ("admin", {}),
     "admin.limits": ("admin", {}),
     "admin.set_limits": ("admin", {"group": "queue", "limits": {"queues_max": None}}),
+    "cache.eviction": ("reader", {}),
+    "cache.set_eviction": ("admin", {"policy": "volatile-first"}),
     "admin.connections": ("admin", {}),
     "admin.close_connection": ("admin", {"id": 1}),
     "lock.acquire": ("client", LOCK, {"name": "@lock", "owner": "c"}),
@@ -107,7 +109,7 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
     role, *requests = REQUESTS[name]
     operation = OPERATIONS.by_name[name]
     protocols = [site.http] * bool(operation.at.path) + [site.stream] * (operation.kind is not Kind.FILE)
-    is_cluster_wide = name.startswith("admin.") or name == "node.metrics"
+    is_cluster_wide = name.startswith("admin.") or name in ("node.metrics", "cache.set_eviction")
     found, expected = {}, {}
 
     async def new_id(kind, prefix):

@@ -57,6 +57,18 @@ def test_node_that_cannot_use_its_data_does_not_count_as_healthy(page):
     expect(page.get_by_role("region", name="Queues")).to_contain_text("If one more voter fails, the service stops.")
 
 
+@pytest.mark.nightly
+def test_eviction_policy_can_be_changed(page):
+    page.goto("/#/admin?show=limits")
+    cache, dialog = page.get_by_role("region", name="Cache"), page.get_by_role("dialog")
+    for policy in ("noeviction", "volatile-first"):
+        cache.get_by_role("button", name="Change policy").click()
+        dialog.get_by_role("combobox").select_option(policy)
+        dialog.get_by_role("button", name="Change policy").click()
+
+        expect(cache).to_contain_text(f"Eviction policy: {policy}.")
+
+
 def test_limit_shows_its_usage_and_can_be_changed_and_reset(page, site):
     def limit() -> dict:
         return ask(site.port("queue1"), "/admin/limits")[1]["groups"]["queue"]["bytes_max"]

@@ -121,6 +121,23 @@ def test_forgotten_idempotency_keys_are_not_reported_again_when_nodes_replay_the
         alerts.after(1)
 
 
+def test_only_the_eviction_of_permanent_keys_is_reported_and_not_again_after_a_restart():
+    with recorded("cache", **WITH_REDIS) as (world, alerts):
+        Skipping(world)
+        call(world, "/admin/limits", limits={"lines_max": 10})
+        for name in map(str, range(20)):
+            world.run(redis(world, "n1", "SETEX", name, "3600", "page"))
+        alerts.after(1)
+        for name in map(str, range(20)):
+            world.run(redis(world, "n1", "SET", name, "data"))
+        alerts.after(1, alert("PermanentKeysEvicted"))
+        alerts.after(15)
+
+        for node in world.nodes.values():
+            restart(world, node)
+        alerts.after(1)
+
+
 def test_dead_letter_is_not_reported_again_after_a_restart_or_a_purge():
     with recorded("queue") as (world, alerts):
         Skipping(world)

@@ -113,6 +113,7 @@ class Replica:
         #: Number of calls to `read_index`.
         self.read_rounds = 0
         self.withheld: Any = None
+        self.is_current = True
         self.config = SimpleNamespace(request_timeout_ms=60_000, leader_wait_ms=60_000)
         self.deadlines = SimpleNamespace(
             extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None, is_stuck=lambda *_: False

@@ -112,6 +112,25 @@ def incr_command(cluster: Cluster, key: str, db: int | None, by: int, ttl: float
     cluster.print_response(response, lambda: click.echo(response["value"]))
 
 
+@command.command("eviction")
+@click.argument(
+    "policy", required=False, metavar="[POLICY]",
+    type=click.Choice(["volatile-first", "noeviction", "volatile-lru", "allkeys-lru"]),
+)  # fmt: skip
+@with_cluster_and_json
+def eviction_command(cluster: Cluster, policy: str | None) -> None:
+    """Print what a full cache evicts, or set this POLICY for the whole cluster. No policy evicts a lock.
+
+    \b
+    volatile-first  plain strings; last those that Redis clients wrote without an expiry
+    noeviction      nothing; a write that does not fit is rejected
+    volatile-lru    keys with an expiry
+    allkeys-lru     all keys
+    """
+    response = cluster.ask("cache.set_eviction", policy=policy) if policy else cluster.read("cache.eviction")
+    cluster.print_response(response, lambda: click.echo(response["policy"]))
+
+
 @command.command("line")
 @click.argument("key")
 @_DB

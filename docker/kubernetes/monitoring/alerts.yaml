@@ -226,6 +226,14 @@ spec:
             description: A retry with a forgotten key is executed a second time.
             runbook_url: docs/monitoring.md#mufakatkeysforgotten
 
+        - alert: MufakatPermanentKeysEvicted
+          expr: max by (cluster) (increase(cache_permanent_evicted_total[15m])) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: The full cache evicts Redis strings that have no expiry
+            description: An application may lose counters or other data that it expects to stay.
+            runbook_url: docs/monitoring.md#mufakatpermanentkeysevicted
+
     - name: mufakat-services
       rules:
         # The counter also finds dead letters that are consumed or dropped at once. It needs two scrapes of the queue,

@@ -32,7 +32,7 @@ PutItem = (
 
 #: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `Commit`. A `value` of None removes the line.
 #: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.
-#: A pinned line is never evicted. Before log version 8, only a line with an expiry can be pinned.
+#: The default policy evicts no pinned line. Before log version 8, only a line with an expiry can be pinned.
 Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
 #: `value` of a change that keeps the current value. A real value is JSON, so it is never empty.
 KEEP_VALUE = b""
@@ -51,6 +51,10 @@ Edit = tuple[str, str, str | None, list[Splice]]
 Message = tuple[int, bytes, bytes]
 #: The `base` of an edit that continues the last edit of the previous `StagePart`. No key has this character.
 CONTINUED = "\1"
+
+#: The purposes of a commit, from the first that a full cache rejects to the last (see `admission`): it adds to a
+#: backlog; it stores data; it may be the record of a worker; it takes elements.
+ENQUEUING, STORING, BOOKKEEPING, DRAINING = range(4)
 
 
 class Put(Struct, frozen=True):
@@ -90,12 +94,15 @@ class Commit(Struct, frozen=True):
     edits: collections to write. The key of each edit must also be in `changes`, with the value `KEEP_VALUE`.
     messages: Pub/Sub messages, published if the commit succeeds.
     subscriptions: if set, the commit fails unless the table of Pub/Sub subscriptions has this version.
-    uses_reserve: lets pinned lines exceed their quota by a fixed reserve.
+    uses_reserve: the same as the purpose `DRAINING`, for log version 8.
     claims: has no effect. Nodes of release `b5d9ecf4` send it.
     missing: `(key, log index)`. The commit fails if the key may have existed after that index.
     wall_ms: the Unix time from which each `ttl_ms` was counted, or 0. The line stores the sum as its expiry date.
+        Exactly the commits of Redis clients have this time.
     copied_expiries: `(key, source)`. The change of `key` takes the expiry that `source` had before the commit.
     replies: the replies for the clients of `node`, which has applied the log up to `seen_index` (`KeptReplies`).
+    purpose: the lowest purpose of the commit's Redis commands.
+    claimed: the keys that are written because they were missing. They may be locks.
     """
 
     OP: ClassVar[str] = "commit"
@@ -103,10 +110,10 @@ class Commit(Struct, frozen=True):
     ADDED: ClassVar[dict[str, Any]] = {
         "sender": "", "number": 0, "scripts": (), "absent_since": 0, "edits": (), "messages": (),
         "subscriptions": None, "uses_reserve": False, "claims": (), "missing": (), "wall_ms": 0,
-        "copied_expiries": (), "replies": b"", "seen_index": 0,
+        "copied_expiries": (), "replies": b"", "seen_index": 0, "purpose": STORING, "claimed": (),
     }  # fmt: skip
     FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 8) | {
-        "missing": 9, "wall_ms": 9, "copied_expiries": 9, "replies": 9, "seen_index": 9,
+        "missing": 9, "wall_ms": 9, "copied_expiries": 9, "replies": 9, "seen_index": 9, "purpose": 9, "claimed": 9,
     }  # fmt: skip
     versions: tuple[tuple[str, int], ...]
     changes: tuple[Change, ...]
@@ -125,6 +132,8 @@ class Commit(Struct, frozen=True):
     copied_expiries: tuple[tuple[str, str], ...] = ()
     replies: bytes = b""
     seen_index: int = 0
+    purpose: int = STORING
+    claimed: tuple[str, ...] = ()
 
 
 class BeginLarge(Struct, frozen=True):
@@ -149,6 +158,7 @@ class StagePart(Struct, frozen=True):
     copied_expiries: tuple[tuple[str, str], ...] = ()
     scripts: tuple[bytes | None, ...] = ()
     replies: bytes = b""
+    claimed: tuple[str, ...] = ()
 
 
 class DecideLarge(Struct, frozen=True):
@@ -157,7 +167,7 @@ class DecideLarge(Struct, frozen=True):
     OP: ClassVar[str] = "decide_large"
     SINCE: ClassVar[int] = 9
     parts: int
-    uses_reserve: bool = False
+    purpose: int = STORING
     seen_index: int = 0
 
 
@@ -285,6 +295,15 @@ class Barrier(Struct, frozen=True):
 
     OP: ClassVar[str] = "barrier"
     SINCE: ClassVar[int] = 8
+
+
+class SetEviction(Struct, frozen=True):
+    """Sets the eviction policy by its name. With `is_initial`, does nothing if a policy was ever set."""
+
+    OP: ClassVar[str] = "eviction"
+    SINCE: ClassVar[int] = 9
+    policy: str
+    is_initial: bool = False
 
 
 class Offsets(NamedTuple):

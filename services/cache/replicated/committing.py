@@ -6,8 +6,10 @@ from sys import intern
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.admitting import AdmittingStore
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import (
+    DRAINING,
     KEEP_EXPIRY,
     KEEP_VALUE,
     MOVED,
@@ -23,8 +25,15 @@ from mufakat_server.services.cache.replicated.kept_replies import REPLIED_TOPIC,
 from mufakat_server.services.cache.replicated.key_tags import KEY_TAGS_SINCE, key_tag
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.open_commit import Removed, Written
+from mufakat_server.services.cache.replicated.policies import (
+    CLAIMED,
+    CLAIMED_BYTES_MAX,
+    LOCK,
+    PERMANENT,
+    PLAIN,
+    basic_category,
+)
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
-from mufakat_server.services.cache.replicated.snapshots import SnapshotStore
 from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
 
 #: Event topic: `(log index, result)` of a commit that had no effect.
@@ -32,22 +41,13 @@ FAILED_TOPIC = "cache.commit_failed"
 #: Event topic: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
 BARRIER_TOPIC = "cache.barrier"
 
-#: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
-EVICTION_BEHIND = {
-    "ok": False,
-    "reason": "overloaded",
-    "detail": "The cache is removing old lines to make room for large ones; try again in a moment.",
-}
-
-#: `detail` of the error for too many pinned lines (lines that are never evicted).
-_PINNED_FULL = "Keys that are never evicted fill their half of this limit; delete some of them, or raise the limit."
 #: The log version from which a line without an expiry can be pinned.
 PINNED_FOREVER_SINCE = 8
 #: The cost of a splice (an edit of a Redis collection): `SPLICE_WORK`, plus 1 per `ELEMENTS_PER_WORK` elements.
 SPLICE_WORK, ELEMENTS_PER_WORK = 2, 32
 
 
-class CommitStore(SnapshotStore):
+class CommitStore(AdmittingStore):
     def _commit_once(self, context: ApplyContext, command: Commit) -> dict[str, Any]:
         kept = self._last_commits.find(command.sender, command.number) if command.sender else None
         if kept is not None:
@@ -94,9 +94,7 @@ class CommitStore(SnapshotStore):
             base = None if edit[2] is None else self._live(context, edit[2])
             edited[edit[0]] = apply_edit(context, edit, None if base is None else base.value)
         written, removed = self._resolve(context, command, rows, edited, self.line, self._time_ms)
-        if written and self._is_spent and self._is_eviction_behind():
-            return dict(EVICTION_BEHIND)
-        refusal = self._quota_refusal(*self._growth(rows, written), command.uses_reserve)
+        refusal = self._refusal(context, rows, written, DRAINING if command.uses_reserve else command.purpose)
         if refusal is not None:
             return refusal
         invalidated = self._store(context, command.node, written, removed)
@@ -120,29 +118,19 @@ class CommitStore(SnapshotStore):
         time_ms: int,
     ) -> tuple[list[Written], list[Removed]]:
         """Returns what the changes write and remove, sorted by key. `rows` has the current lines of their keys."""
-        sources = dict(command.copied_expiries)
+        sources, claimed = dict(command.copied_expiries), set(command.claimed)
         written, removed = [], []
         for change in sorted(command.changes, key=itemgetter(0)):
             key = change[0]
             source = find(sources[key]) if key in sources else None
-            if each := self._changed(context, change, rows[key], edited.get(key), source, time_ms, command.wall_ms):
+            each = self._changed(
+                context, change, rows[key], edited.get(key), source, time_ms, command.wall_ms, key in claimed
+            )
+            if each is not None:
                 written.append(each)
             elif change[1] is None:
                 removed.append(Removed(key, change[2]))
         return written, removed
-
-    def _growth(self, keys: Iterable[str], written: list[Written]) -> tuple[int, int]:
-        """Returns by how many lines and bytes the pinned lines grow if `written` replaces the lines of `keys`."""
-        empty = self._directories.empty
-        lines = [Line(each.key, each.value, 0, 0, None, None, empty, each.tags) for each in written if each.is_pinned]
-        return self._pinned.growth(keys, lines)
-
-    def _quota_refusal(self, more_lines: int, more_bytes: int, uses_reserve: bool) -> dict[str, Any] | None:
-        limit = self._pinned.exceeded_limit(self._limit, more_lines, more_bytes, uses_reserve)
-        if limit is None:
-            return None
-        refusal = {"ok": False, "reason": "quota", "detail": _PINNED_FULL}
-        return {**refusal, "limit": limit, "limit_value": self._limit[limit]}
 
     def _store(self, context: ApplyContext, node: str, written: list[Written], removed: list[Removed]) -> set[str]:
         """Changes the lines. Both lists are sorted by key. Returns the keys whose key tag had live lines."""
@@ -156,12 +144,9 @@ class CommitStore(SnapshotStore):
                 self._removals.add(gone.key, context.index)
                 context.events.append((TRANSIENT_TOPIC, gone.key))
         for each in written:
-            self._write(
-                context, self._row(each.key), each.key, each.value, node, each.expires_at, each.tags,
-                is_pinned=each.is_pinned, date_ms=each.date_ms, is_lock=each.is_lock,
-            )  # fmt: skip
+            self._write(context, self._row(each.key), each, node)
         if self._is_over():
-            self._evict(context)
+            self._make_room(context)
         return invalidated
 
     def _changed(
@@ -173,6 +158,7 @@ class CommitStore(SnapshotStore):
         source: Line | None,
         time_ms: int,
         wall_ms: int,
+        is_claimed: bool,
     ) -> Written | None:
         """Returns the fields of the line that replaces `line`, or None if the change writes nothing. `source` is the
         line whose expiry the change copies, if any."""
@@ -182,25 +168,35 @@ class CommitStore(SnapshotStore):
             return None
         if line is not None and value == KEEP_VALUE:
             value, tags, is_pinned = line.value, line.tags, False
+        is_claimed = is_claimed and len(value) <= CLAIMED_BYTES_MAX
+        is_claimed = is_claimed or (line is not None and line.category == CLAIMED and line.value == value)
         source = line if ttl_ms == KEEP_EXPIRY else source
         expires_at, date_ms, is_lock = None, None, False
         if source is not None:
             (expires_at, date_ms), is_lock = self._expiry_of(source), source.is_lock
         elif ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
             expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
+            is_pinned = is_pinned or is_claimed
             # A holder extends its lock with the same token. A session is also created with `NX`, but then changes.
             is_lock = is_pinned or (line is not None and line.is_lock and line.value == value)
         if expires_at is not None:
-            is_pinned = is_pinned or key in self._pinned.by_key
+            is_pinned = is_pinned or key in self._pinned
         elif context.version < PINNED_FOREVER_SINCE:
             is_pinned = False
         elif line is not None and line.expires_at is None and isinstance(line.value, bytes):
-            is_pinned = is_pinned or key in self._pinned.by_key
+            is_pinned = is_pinned or key in self._pinned
         if isinstance(value, Collection):
-            return Written(key, value, tuple(tags), expires_at, date_ms, True, False)
+            # Some libraries keep the holders of a lock in a hash.
+            before = source or line
+            is_claimed = is_claimed or (before is not None and before.category == LOCK and not before.is_lock)
+            category = basic_category(expires_at, is_pinned=True, is_lock=is_claimed)
+            return Written(key, value, tuple(tags), expires_at, date_ms, category, False)
         # Older snapshots cannot tell a lock from another pinned string that expires, such as a job queue's counter.
         is_lock = is_pinned and expires_at is not None and (is_lock or context.version < SetClocks.SINCE)
-        return Written(key, value, tuple(tags), expires_at, date_ms, is_pinned, is_lock)
+        category = basic_category(expires_at, is_pinned=is_pinned, is_lock=is_lock)
+        if category == PLAIN and wall_ms:
+            category = CLAIMED if is_claimed else PERMANENT
+        return Written(key, value, tuple(tags), expires_at, date_ms, category, is_lock)
 
     def _expiry_of(self, line: Line) -> tuple[int | None, int | None]:
         """Returns the line's expiry in cluster time and as a date."""

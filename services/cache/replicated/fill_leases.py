@@ -22,6 +22,7 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 from mufakat_server.services.cache.replicated.key_tags import announced_tag
+from mufakat_server.services.replicated.limits import text_bytes
 
 #: A client may retry its request at other nodes. Up to this many extra nodes get the same lease; any more must wait.
 EXTRA_GRANTS_MAX = 16
@@ -29,6 +30,9 @@ EXTRA_GRANTS_MAX = 16
 #: Maximum number of remembered tag invalidations. Above it, the oldest invalidation is forgotten. Its tag is then
 #: unknown, so a lease that was taken before that invalidation can only write a value without tags.
 INVALIDATED_MAX = 10_000
+
+#: Against `fill_leases_max`, a lease counts once more for this many bytes of its key. This bounds their memory.
+KEY_BYTES_PER_WEIGHT = 1024
 
 
 class FillLease(msgspec.Struct, frozen=True, gc=False):
@@ -69,6 +73,8 @@ class FillLeases:
         #: Oldest first, so tokens increase. Includes expired leases that have not been removed yet.
         self.by_key: OrderedDict[str, FillLease] = OrderedDict()
         self.deadlines = Deadlines()
+        #: What the leases count in addition to their number, because of long keys.
+        self.extra_weight = 0
         #: Key tag -> number of leases that have announced it.
         self.announced: Counter[str] = Counter()
         #: Tag -> log index of its last invalidation, lowest index first. Kept only while an older lease exists.
@@ -93,6 +99,7 @@ class FillLeases:
 
     def _add(self, lease: FillLease) -> None:
         self.by_key[lease.key] = lease
+        self.extra_weight += text_bytes(lease.key) // KEY_BYTES_PER_WEIGHT
         self.deadlines.add(lease.key, lease.sweep_at, lease.token)
         if tag := announced_tag(lease.claim):
             self.announced[tag] += 1
@@ -125,6 +132,7 @@ class FillLeases:
         lease = self.by_key.pop(key, None)
         if lease is None:
             return False
+        self.extra_weight -= text_bytes(key) // KEY_BYTES_PER_WEIGHT
         self.deadlines.remove(key, lease.sweep_at, lease.token)
         if tag := announced_tag(lease.claim):
             self.announced[tag] -= 1

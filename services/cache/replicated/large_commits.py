@@ -93,9 +93,7 @@ class LargeCommitStore(CommitStore):
             edited[key] = apply_edit(context, edit, value)
             large.unfinished = Collection("") if key in rows else edited[key]
         written, removed = self._resolve(context, command, rows, edited, find, progress.time_ms)
-        more_lines, more_bytes = self._growth(rows, written)
-        progress.more_lines += more_lines
-        progress.more_bytes += more_bytes
+        self._add_growth(progress.growth, rows, written)
         progress.parts += 1
         large.changes.update({each.key: each for each in written})
         large.changes.update({each.key: each for each in removed})
@@ -112,11 +110,12 @@ class LargeCommitStore(CommitStore):
         if large is None or large.progress.is_decided or large.progress.parts != command.parts:
             return self._failed(context, dict(_NOT_OPEN))
         progress = large.progress
-        refusal = self._quota_refusal(progress.more_lines, progress.more_bytes, command.uses_reserve)
+        refusal = self._growth_refusal(progress.growth, command.purpose)
         if refusal is not None:
             return self._failed(context, refusal)
         progress.is_decided, progress.seen_index, large.names = True, command.seen_index, {}
         self._set_large(large)
+        self._spared_from = context.index
         # No client may see a new line while a node that has not applied this entry can still serve an old one.
         self._await_holders(context)
         return self._settle_large(context, SettleLarge())
@@ -131,6 +130,7 @@ class LargeCommitStore(CommitStore):
         changes.sort(key=attrgetter("key"))
         outage_ms = self.outages_ms - progress.outages_ms
         written = [_after_outage(each, outage_ms) for each in changes if isinstance(each, Written)]
+        self._add_growth(progress.growth, [each.key for each in changes], written, -1)
         self._store(context, progress.node, written, [each for each in changes if isinstance(each, Removed)])
         if not large.changes and large.messages:
             _publish_some(context, large)

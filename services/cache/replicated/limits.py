@@ -18,7 +18,7 @@ ELEMENT_OVERHEAD_BYTES = 12
 LIMITS = (
     Limit(
         "lines_max", 1_000_000, 1, 100_000_000,
-        "Cache lines. Adding more evicts the least recently written or filled line.", "evicts",
+        "Cache lines. Adding more evicts the least recently written or filled line that the policy allows.", "evicts",
     ),
     Limit(
         "bytes_max", 256 << 20, 1 << 20, 1 << 40,
@@ -27,6 +27,6 @@ LIMITS = (
     ),
     Limit(
         "fill_leases_max", 100_000, 0, 10_000_000,
-        "Fill leases of missing keys.",
+        "Fill leases of missing keys. A lease counts once more for each KiB of its key.",
     ),
 )  # fmt: skip

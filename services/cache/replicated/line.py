@@ -4,6 +4,7 @@ A snapshot has these rows:
 
     ["machine", time_ms, evicted, expired]
     ["clocks", outages_ms, offsets]                             see `SetClocks`
+    ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
     ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
     ["subscriptions", ...], ["piece", ...]                      see `Subscriptions`, `Uploads`
@@ -12,9 +13,11 @@ A snapshot has these rows:
     ["directory", node, state, node, state, ...]                the nodes that cache a line, with their MESI states;
                                                                 lines refer to these rows by number, from 0
     ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]
-    ["pinned", ...]                                             like "line", but never evicted; after all "line" rows
+    ["pinned", ...]                                             like "line", for a pinned line; after all "line" rows
     ["expiry", expiry_date_ms, is_lock, ...]                    wraps a "line" or "pinned" row. Without it, a line has
                                                                 no date, and a pinned string that expires is a lock
+    ["category", number, ...]                                   wraps one of the last three rows, unless the line has
+                                                                its `basic_category`
     ["elements", keys, values]                                  part of a Redis list, hash, etc.; belongs to the next
                                                                 "pinned" row, whose `value` is then the type's name
 """
@@ -28,6 +31,7 @@ import msgspec
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.directory import Directories, Directory
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
+from mufakat_server.services.cache.replicated.policies import PLAIN, basic_category
 from mufakat_server.services.replicated.limits import text_bytes
 
 
@@ -57,6 +61,8 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     expiry_date_ms: int | None = None
     #: True if a Redis client has written the line as a lock with an expiry. An outage does not shorten its life.
     is_lock: bool = False
+    #: Decides which eviction policies may evict the line (see `policies`).
+    category: int = PLAIN
 
     @property
     def counted_bytes(self) -> int:
@@ -111,7 +117,7 @@ class Statistics(msgspec.Struct, frozen=True):
 
 
 def encode_lines(
-    directories: list[Directory], lines: list[Line], pinned: list[Line]
+    directories: list[Directory], lines: Iterable[Line], pinned: list[Line]
 ) -> Iterator[list[Any]]:
     """Yields the snapshot rows of all lines. `directories` lists the directories that they use, in a fixed order."""
     number_of: dict[Directory, int] = {}
@@ -128,15 +134,19 @@ def encode_lines(
             row = [table, line.key, value if isinstance(value, bytes) else value.kind, *times, number, *line.tags]
             is_like_lock = table == "pinned" and line.expires_at is not None and isinstance(value, bytes)
             is_plain = line.expiry_date_ms is None and line.is_lock == is_like_lock
-            yield row if is_plain else ["expiry", line.expiry_date_ms, line.is_lock, *row]
+            row = row if is_plain else ["expiry", line.expiry_date_ms, line.is_lock, *row]
+            basic = basic_category(line.expires_at, is_pinned=table == "pinned", is_lock=line.is_lock)
+            yield row if line.category == basic else ["category", line.category, *row]
 
 
-def decode_lines(records: Iterable[list[Any]], registry: Directories) -> Iterator[tuple[Line, bool]]:
-    """Decodes the rows of `encode_lines` and yields `(line, is_pinned)`. Interns the directories in `registry`."""
+def decode_lines(records: Iterable[list[Any]], registry: Directories) -> Iterator[Line]:
+    """Decodes the rows of `encode_lines`. Interns the directories in `registry`."""
     directories: list[Directory] = []
     elements = Collection("")
     for table, *row in records:
-        date_ms, is_lock = None, None
+        date_ms, is_lock, category = None, None, None
+        if table == "category":
+            category, table, *row = row
         if table == "expiry":
             date_ms, is_lock, table, *row = row
         if table in ("line", "pinned"):
@@ -147,8 +157,10 @@ def decode_lines(records: Iterable[list[Any]], registry: Directories) -> Iterato
             carried = tuple(map(intern, tags)) if tags else ()
             if is_lock is None:
                 is_lock = table == "pinned" and expires_at is not None and isinstance(value, bytes)
-            line = Line(key, value, version, touched, expires_at, sweep_at, holders, carried, date_ms, is_lock)
-            yield line, table == "pinned"
+            if category is None:
+                category = basic_category(expires_at, is_pinned=table == "pinned", is_lock=is_lock)
+            times = version, touched, expires_at, sweep_at
+            yield Line(key, value, *times, holders, carried, date_ms, is_lock, category)
         elif table == "elements":
             elements = elements.splice(elements.count, elements.count, *row)
         elif table == "directory":

@@ -28,19 +28,23 @@ from mufakat_server.services.cache.replicated.commands import (
     PutMany,
     ReturnLeases,
     SetClocks,
+    SetEviction,
     SetSubscriptions,
     SettleLarge,
     StagePart,
 )
-from mufakat_server.services.cache.replicated.committing import (
-    ELEMENTS_PER_WORK,
-    EVICTION_BEHIND,
-    mismatch,
-    version_of,
-)
+from mufakat_server.services.cache.replicated.committing import ELEMENTS_PER_WORK, mismatch, version_of
 from mufakat_server.services.cache.replicated.directory import I, M
 from mufakat_server.services.cache.replicated.large_commits import RESERVED, LargeCommitStore
 from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.open_commit import Written
+from mufakat_server.services.cache.replicated.policies import (
+    EXPIRING,
+    PERMANENT,
+    PERMANENT_CATEGORIES,
+    PLAIN,
+    POLICIES_SINCE,
+)
 from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.subscriptions import SUBSCRIPTIONS_TOPIC
 from mufakat_server.services.replicated.envelope import Command, unpack_command
@@ -60,7 +64,7 @@ _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 class CacheMachine(LargeCommitStore):
     COMMANDS: tuple[type[Command], ...] = (
         Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
-        SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined,
+        SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction,
     )  # fmt: skip
 
     def __init__(self, **limits: int) -> None:
@@ -83,6 +87,7 @@ class CacheMachine(LargeCommitStore):
             DecideLarge: self._decide_large,
             SettleLarge: self._settle_large,
             Piece: self._piece,
+            SetEviction: self._set_eviction,
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
@@ -130,37 +135,40 @@ class CacheMachine(LargeCommitStore):
             return _lease_lost(command.key, line)
         if command.if_version is not None and command.if_version != version_of(line):
             return mismatch(command.key, line)
-        if self._is_spent and self._is_eviction_behind():
-            return dict(EVICTION_BEHIND)
+        expires_at = None if command.ttl_ms is None else self._time_ms + command.ttl_ms
+        category = PLAIN if expires_at is None else EXPIRING
+        written = Written(command.key, command.value, tags, expires_at, None, category, False)
+        if refusal := self._refusal(context, (command.key,), (written,)):
+            return refusal
         # A fill only caches existing data, so the values that depend on the key stay valid.
         if self._tags.may_have_key_tags and command.lease is None:
             self._invalidate_key_tags(context, [command.key])
             line = self._row(command.key)
-        expires_at = None if command.ttl_ms is None else self._time_ms + command.ttl_ms
-        self._write(context, line, command.key, command.value, command.node, expires_at, tags)
+        self._write(context, line, written, command.node)
         if self._is_over():
-            self._evict(context)
+            self._make_room(context)
         return {"ok": True, "version": context.index, "state": M}
 
     def _put_many(self, context: ApplyContext, command: PutMany) -> dict[str, Any]:
         items = sorted(command.items, key=itemgetter(0))
-        lines = []
+        lines, written = [], []
         for item in items:
             line = self._live(context, item[0])
             if item[3] is not None and item[3] != version_of(line):
                 return mismatch(item[0], line)
             lines.append(line)
-        if self._is_spent and self._is_eviction_behind():
-            return dict(EVICTION_BEHIND)
+            tags = tuple(item[4]) if len(item) > 4 else ()
+            expires_at, category = (None, PLAIN) if item[2] is None else (self._time_ms + item[2], EXPIRING)
+            written.append(Written(item[0], item[1], tags, expires_at, None, category, False))
+        if refusal := self._refusal(context, map(itemgetter(0), items), written):
+            return refusal
         if self._tags.may_have_key_tags:
             self._invalidate_key_tags(context, [item[0] for item in items])
             lines = [self._row(item[0]) for item in items]
-        for item, line in zip(items, lines, strict=True):
-            tags = tuple(item[4]) if len(item) > 4 else ()
-            expires_at = None if item[2] is None else self._time_ms + item[2]
-            self._write(context, line, item[0], item[1], command.node, expires_at, tags)
+        for each, line in zip(written, lines, strict=True):
+            self._write(context, line, each, command.node)
         if self._is_over():
-            self._evict(context)
+            self._make_room(context)
         return {"ok": True, "version": context.index, "state": M}
 
     def _incr(self, context: ApplyContext, command: Incr) -> dict[str, Any]:
@@ -171,17 +179,20 @@ class CacheMachine(LargeCommitStore):
         number = int(value) + command.by
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             return {"ok": False, "reason": "out_of_range", "key": command.key, "value": int(value)}
-        if self._is_spent and self._is_eviction_behind():
-            return dict(EVICTION_BEHIND)
         expires_at, date_ms, tags = (None, None, ()) if line is None else (*self._expiry_of(line), line.tags)
         if command.ttl_ms is not None:
             expires_at, date_ms = self._time_ms + command.ttl_ms, None
+        is_permanent = line is not None and line.category in PERMANENT_CATEGORIES
+        category = EXPIRING if expires_at is not None else PERMANENT if is_permanent else PLAIN
+        written = Written(command.key, b"%d" % number, tags, expires_at, date_ms, category, False)
+        if refusal := self._refusal(context, (command.key,), (written,)):
+            return refusal
         if self._tags.may_have_key_tags:
             self._invalidate_key_tags(context, [command.key])
             line = self._row(command.key)
-        self._write(context, line, command.key, b"%d" % number, command.node, expires_at, tags, date_ms=date_ms)
+        self._write(context, line, written, command.node)
         if self._is_over():
-            self._evict(context)
+            self._make_room(context)
         return {"ok": True, "value": number, "version": context.index, "state": M}
 
     def _set_clocks(self, context: ApplyContext, command: SetClocks) -> dict[str, Any]:
@@ -253,7 +264,7 @@ class CacheMachine(LargeCommitStore):
         if lease is None:
             self._end_lease(context, command.key)
             leases_max = self._limit["fill_leases_max"]
-            if len(leases) >= leases_max:
+            if len(leases) + (leases.extra_weight if context.version >= POLICIES_SINCE else 0) >= leases_max:
                 return {"ok": False, "reason": "quota", "limit": "fill_leases_max", "limit_value": leases_max}
             lease = leases.take(command.key, context.index, context.time_ms, command.lease_ms, asker, claim)
         elif not lease.belongs_to(asker, claim):

@@ -11,12 +11,14 @@ Each of its snapshot rows starts with "large" and one of these tables:
 
 from collections import deque
 from collections.abc import Iterator
+from copy import deepcopy
 from sys import intern
 from typing import Any
 
-from msgspec import Struct, field
-from msgspec.structs import astuple, replace
+from msgspec import Struct, field, to_builtins
+from msgspec.structs import astuple
 
+from mufakat_server.services.cache.replicated.admission import Growth
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import Message
 
@@ -29,7 +31,7 @@ class Written(Struct, frozen=True, gc=False):
     tags: tuple[str, ...]
     expires_at: int | None
     date_ms: int | None
-    is_pinned: bool
+    category: int
     is_lock: bool
 
 
@@ -39,15 +41,14 @@ class Removed(Struct, frozen=True, gc=False):
     how: int | None
 
 
-class Progress(Struct):
+class Progress(Struct, array_like=True):
     node: str
     #: The cluster time that the commit's command sees, and the total duration of the outages up to then.
     time_ms: int
     outages_ms: int
     parts: int = 0
-    #: The growth of the pinned lines.
-    more_lines: int = 0
-    more_bytes: int = 0
+    #: The effect of the changes that are not in the store yet.
+    growth: Growth = field(default_factory=Growth)
     is_decided: bool = False
     seen_index: int = 0
 
@@ -71,10 +72,10 @@ class OpenCommit(Struct):
     def rows(self) -> Iterator[list[Any]]:
         """Copies the state now, and returns an iterator that builds the rows."""
         tables = (self.names.copy(), self.tags.copy(), self.changes.copy(), self.messages.copy(), self.replies.copy())
-        return (["large", *row] for row in OpenCommit(replace(self.progress), *tables, self.unfinished)._rows())
+        return (["large", *row] for row in OpenCommit(deepcopy(self.progress), *tables, self.unfinished)._rows())
 
     def _rows(self) -> Iterator[tuple[Any, ...]]:
-        yield "head", *astuple(self.progress)
+        yield "head", *to_builtins(self.progress)
         for table, items in (("name", self.names), ("tag", self.tags), ("replies", self.replies)):
             yield from ((table, item) for item in items)
         yield from (("message", *message) for message in self.messages)

@@ -1,33 +1,31 @@
-"""Stores the evictable cache lines (keys with their values) by key and in LRU order."""
+"""Stores the cache lines (keys with their values) by key and in LRU order, and selects the next line to evict.
+
+Each category of lines (`policies`) has its own order. A log entry handles its keys in sorted order, so every order
+is sorted by `RECENCY`. Orders can therefore be merged, and a restore can rebuild them.
+"""
 
 from bisect import bisect_right
+from collections.abc import Iterator
+from heapq import merge
+from itertools import compress
+from operator import attrgetter
 
 from mufakat_server.common.large_dict import PART_MASK, TextDict
+from mufakat_server.services.cache.replicated.admission import Usage
 from mufakat_server.services.cache.replicated.chunked_dict import CHUNK_MAX, ChunkedDict
 from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.policies import CATEGORIES, PINNED, Policy
+
+RECENCY = attrgetter("touched", "key")
 
 
-class RecentLines(ChunkedDict[Line]):
-    """The evictable lines, least recently used first. A line is used when a log entry writes or reads it."""
+class _Order(ChunkedDict[Line]):
+    __slots__ = ()
 
-    __slots__ = ("parts",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        #: The lines by key, split by key hash into many small dicts (see `TextDict`).
-        self.parts = TextDict[Line]().parts
-
-    def get(self, key: str) -> Line | None:
-        return self.parts[hash(key) & PART_MASK].get(key)
-
-    def put(self, line: Line, before: Line | None) -> None:
-        """Adds `line` as the most recently used line, replacing `before`. Repeats base class code for speed."""
+    def renew(self, line: Line, before: Line) -> None:
+        """Replaces `before`, and makes `line` the newest. Repeats base class code for speed."""
         key, index = line.key, line.touched
-        self.parts[hash(key) & PART_MASK][key] = line
-        if before is None:
-            self.length += 1
-        else:
-            del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
+        del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
         chunk = self._chunks[-1]
         if index > self._last:
             self._last = index
@@ -35,7 +33,68 @@ class RecentLines(ChunkedDict[Line]):
                 chunk = self._begin(index)
         chunk[key] = line
 
+
+class RecentLines:
+    """All lines. A line is used when a log entry writes or reads it."""
+
+    __slots__ = ("_orders", "length", "parts", "pinned", "usage")
+
+    def __init__(self) -> None:
+        #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
+        self.parts = TextDict[Line]().parts
+        #: The pinned lines, in the order of their writes. Snapshots of all log versions list them in this order.
+        self.pinned: dict[str, Line] = {}
+        self._orders = [_Order() for _ in CATEGORIES]
+        self.usage = Usage()
+        self.length = 0
+
+    def __getitem__(self, key: str) -> Line:
+        return self.parts[hash(key) & PART_MASK].get(key) or self.pinned[key]
+
+    def put(self, line: Line, before: Line | None) -> None:
+        """Adds `line` as the most recently used line, replacing `before`."""
+        key, category = line.key, line.category
+        if before is not None and before.category == category and before.tags == line.tags:
+            self._orders[category].renew(line, before)
+            if line.value is not before.value:
+                self.usage.bytes[category] += len(line.value) - len(before.value)
+            if category >= PINNED and line.version != before.version:
+                del self.pinned[key]
+        else:
+            if before is not None:
+                self.remove(before)
+            self._orders[category].add(line.touched, key, line)
+            self.usage.add(line)
+            self.length += 1
+        (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key] = line
+
     def remove(self, line: Line) -> None:
-        key = line.key
-        del self.parts[hash(key) & PART_MASK][key]
-        self.discard(line.touched, key)
+        key, category = line.key, line.category
+        del (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key]
+        self._orders[category].discard(line.touched, key)
+        self.usage.add(line, -1)
+        self.length -= 1
+
+    def unpinned(self) -> Iterator[Line]:
+        """Copies the references to the lines that are not pinned. The iterator yields them in LRU order."""
+        return merge(*[order.values() for order in self._orders[:PINNED]], key=RECENCY)
+
+    def count_evictable(self, policy: Policy) -> int:
+        return self.length - sum(compress(self.usage.lines, policy.protects))
+
+    def next_to_evict(self, policy: Policy, spared_from: int) -> Line:
+        """Returns the oldest line of the policy's first tier that has one. Such a line must exist. If `spared_from`
+        is not 0, the lines that were used at or after that log index come after all others."""
+        orders, spared = self._orders, None
+        for tier in policy.tiers:
+            oldest = None
+            for category in tier:
+                if orders[category].length:
+                    line = orders[category].first()
+                    if oldest is None or RECENCY(line) < RECENCY(oldest):
+                        oldest = line
+            if oldest is not None and not 0 < spared_from <= oldest.touched:
+                return oldest
+            spared = spared or oldest
+        assert spared is not None, "a line can be evicted"
+        return spared

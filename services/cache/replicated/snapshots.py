@@ -4,10 +4,14 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any
 
+from msgspec import convert
+
 from mufakat_server.common.merge_sort import sorted_in_runs
 from mufakat_server.services.cache.replicated.commands import Offsets
 from mufakat_server.services.cache.replicated.line import Line, decode_lines, encode_lines
 from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Progress
+from mufakat_server.services.cache.replicated.policies import PINNED, POLICIES
+from mufakat_server.services.cache.replicated.recency import RECENCY
 from mufakat_server.services.cache.replicated.store import LineStore
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
@@ -19,10 +23,13 @@ class SnapshotStore(LineStore):
     def snapshot(self) -> Iterator[list[Any]]:
         """Copies the references to all lines now, and returns an iterator that encodes them row by row."""
         directories = sorted((d for d in self._directories if d.lines), key=lambda d: d.holders)
-        lines, pinned = self._lines.values(), list(self._pinned.by_key.values())
+        lines, pinned = self._lines.unpinned(), list(self._pinned.values())
         head: list[list[Any]] = [["machine", self._time_ms, self._evicted, self._expired]]
         if self.offsets or self.outages_ms:
             head.append(["clocks", self.outages_ms, [[node, *each] for node, each in self.offsets.items()]])
+        if self.is_policy_set or self._spared_from or self._admission.lowest:
+            name = self.policy.name if self.is_policy_set else None
+            head.append(["eviction", name, self._spared_from, dict(self._admission.lowest)])
         head += [["dead", tag, index] for tag, index in self._tags.dead()]
         kept = chain(self._last_commits.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows())
         kept = chain(kept, self.subscriptions.rows(), self._uploads.rows(), self.replies.rows())
@@ -37,11 +44,11 @@ class SnapshotStore(LineStore):
             raise ValueError(f"a cache snapshot begins with the table 'machine', not {table!r}")
         dead: list[tuple[str, int]] = []
         lines: list[Line] = []
-        for line, is_pinned in decode_lines(self._without_head(records, dead), self._directories):
-            if is_pinned:
-                self._pinned.add(line)
-            else:
-                lines.append(line)
+        for line in decode_lines(self._without_head(records, dead), self._directories):
+            lines.append(line)
+            if line.category >= PINNED:
+                # This keeps the order of the snapshot, which differs from the LRU order.
+                self._pinned[line.key] = line
             self._keys.add(line.key)
             self.by_checksum.add(line.key)
             line.directory.lines += 1
@@ -69,9 +76,14 @@ class SnapshotStore(LineStore):
                 self.replies.restore_row(record)
             elif record[0] == "large":
                 if self.large is None:
-                    self._set_large(OpenCommit(Progress(*record[2:])))
+                    self._set_large(OpenCommit(convert(record[2:], Progress)))
                 else:
                     self.large.restore_row(*record[1:])
+            elif record[0] == "eviction":
+                _, name, self._spared_from, lowest = record
+                self._admission.lowest = dict(lowest)
+                if name is not None:
+                    self.policy, self.is_policy_set = POLICIES[name], True
             elif record[0] == "clocks":
                 self.outages_ms, self.offsets = record[1], {node: Offsets(*each) for node, *each in record[2]}
             elif record[0] == "script":
@@ -82,13 +94,12 @@ class SnapshotStore(LineStore):
                 yield record
 
     def _restore_orders(self, lines: list[Line], dead: list[tuple[str, int]]) -> None:
-        """Rebuilds the LRU order, the deadlines and the tags. `lines` are the lines that are not pinned.
+        """Rebuilds the LRU order, the deadlines and the tags.
 
         A log entry handles its keys in sorted order. So sorting by log index, then by key, restores the order.
         """
-        for line in sorted_in_runs(lines, key=lambda line: (line.touched, line.key)):
+        for line in sorted_in_runs(lines, key=RECENCY):
             self._lines.put(line, None)
-        lines += self._pinned.by_key.values()
         tagged = []
         due = [line for line in lines if line.expires_at is not None or line.tags]
         for line in sorted_in_runs(due, key=lambda line: (line.version, line.key)):

@@ -5,7 +5,7 @@ Every change of a line goes through `_write`, `_touch` or `_drop`, which update 
 event. Lines are immutable, so a copy of the references is a point-in-time snapshot.
 
 Eviction removes the least recently used line. Only a write or a *fill* (a read through the Raft log) counts as use.
-A read that a node serves from its own memory does not. *Pinned* lines are never evicted and have their own table.
+A read that a node serves from its own memory does not. The policy decides which lines may go (`policies`).
 
 A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
@@ -21,14 +21,14 @@ from itertools import islice
 from math import inf
 from operator import attrgetter
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from mufakat_server.common.large_dict import PART_MASK
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.admission import Admission
 from mufakat_server.services.cache.replicated.checksum_order import ChecksumOrder
 from mufakat_server.services.cache.replicated.chunked_dict import KeySet
-from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import Offsets
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 from mufakat_server.services.cache.replicated.directory import Directories, Directory, State
@@ -37,8 +37,8 @@ from mufakat_server.services.cache.replicated.kept_replies import KeptReplies
 from mufakat_server.services.cache.replicated.last_commits import LastCommits
 from mufakat_server.services.cache.replicated.limits import LIMITS, TAG_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.line import Invalidated, Line, Statistics, Transition
-from mufakat_server.services.cache.replicated.open_commit import OpenCommit
-from mufakat_server.services.cache.replicated.pinned import PinnedLines
+from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Written
+from mufakat_server.services.cache.replicated.policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
 from mufakat_server.services.cache.replicated.recency import RecentLines
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
 from mufakat_server.services.cache.replicated.scripts import Scripts
@@ -82,6 +82,9 @@ LEASE_ENDED_TOPIC = "cache.lease"
 #: Event topic: a `FillLease` that was granted. A retried request can be granted the same lease again.
 LEASE_GRANTED_TOPIC = "cache.lease_told"
 
+#: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
+PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
+
 
 class LineStore:
     """Stores the cache lines and the fill leases of missing keys."""
@@ -95,9 +98,12 @@ class LineStore:
         self.limits = Limits(LIMITS)
         self.limits.set(limits.items())
         self._limit = self.limits.in_force
-        #: The lines that are not pinned.
         self._lines = RecentLines()
-        self._pinned = PinnedLines()
+        self._pinned = self._lines.pinned
+        self.policy, self.is_policy_set = DEFAULT_POLICY, False
+        self._admission = Admission(self._lines.usage)
+        #: The first log index of the write for which eviction is making room, or 0. Its lines are evicted last.
+        self._spared_from = 0
         #: All keys, sorted by name and by checksum.
         self._keys: SortedSet[str] = SortedSet()
         self.by_checksum = ChecksumOrder()
@@ -174,15 +180,17 @@ class LineStore:
         self._evictable, self._net_added, self._is_spent = 0 if self._is_frozen else EVICTED_PER_ENTRY_MAX, 0, False
         if self._is_over():
             self._evict(context)
+        elif self._spared_from and not self.unsettled:
+            self._spared_from = 0
 
     def _sweep_expired(self, context: ApplyContext, items_max: int) -> None:
         for _ in range(items_max):
             key = self._next_due_key() if self._may_sweep() and not self._is_frozen else None
             if key is None:
                 return
-            line = self._lines.get(key) or self._pinned.by_key[key]
+            line = self._lines[key]
             if line.is_lock and line.expires_at is not None and line.expires_at > self._time_ms:
-                self._pinned.by_key[key] = replace(line, sweep_at=None)
+                self._pinned[key] = replace(line, sweep_at=None)
                 self._late_locks.add((line.expires_at, key))
                 self._steps_left -= 1
                 context.work += 1
@@ -207,7 +215,7 @@ class LineStore:
             key = self._tags.pop_dead() if self._may_sweep() else None
             if key is None:
                 return
-            self._drop_dead(context, self._lines.get(key) or self._pinned.by_key[key])
+            self._drop_dead(context, self._lines[key])
 
     def _may_sweep(self) -> bool:
         return self._steps_left > STEPS_MAX - SWEEP_STEPS_MAX
@@ -216,11 +224,11 @@ class LineStore:
 
     def _row(self, key: str) -> Line | None:
         """Returns the line of `key`, even if it is dead."""
-        return self._lines.get(key) or self._pinned.by_key.get(key)
+        return self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.get(key)
 
     def _live(self, context: ApplyContext, key: str) -> Line | None:
         """Returns the line of `key`, or None. A dead line is removed and gives None."""
-        line = self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.by_key.get(key)
+        line = self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.get(key)
         if line is None:
             return None
         is_expired = line.expires_at is not None and not self.is_live(line, self._time_ms)
@@ -229,23 +237,9 @@ class LineStore:
             return None
         return line
 
-    def _write(
-        self,
-        context: ApplyContext,
-        line: Line | None,
-        key: str,
-        value: bytes | Collection,
-        node: str,
-        expires_at: int | None,
-        tags: tuple[str, ...] = (),
-        *,
-        is_pinned: bool = False,
-        date_ms: int | None = None,
-        is_lock: bool = False,
-    ) -> None:
-        """Writes `value`, and gives `node` the MESI state M (modified). `line` is the key's current line, or None.
-        `expires_at` is cluster time."""
-        recent = None if key in self._pinned.by_key else line
+    def _write(self, context: ApplyContext, line: Line | None, new: Written, node: str) -> None:
+        """Stores `new`, and gives `node` the MESI state M (modified). `line` is the key's current line, or None."""
+        key, value, tags, expires_at, date_ms, category, is_lock = astuple(new)
         if line is None:
             before, version_before = self._directories.empty, 0
             self._keys.add(key)
@@ -263,13 +257,8 @@ class LineStore:
         index = context.index
         if tags:
             tags = self._tags.add(index, key, tags)
-        written = Line(key, value, index, index, expires_at, sweep_at, after, tags, date_ms, is_lock)
-        if not is_pinned:
-            self._lines.put(written, recent)
-        else:
-            if recent is not None:
-                self._lines.remove(recent)
-            self._pinned.add(written)
+        written = Line(key, value, index, index, expires_at, sweep_at, after, tags, date_ms, is_lock, category)
+        self._lines.put(written, line)
         after.lines += 1
         if line is None or tags or line.tags:
             self._bytes += self._bytes_of(written) - (0 if line is None else self._bytes_of(line))
@@ -287,10 +276,7 @@ class LineStore:
         recent, key, version, before = line, line.key, line.version, line.directory
         after = before.after_fill(node)
         line = replace(line, touched=context.index, directory=after)
-        if key in self._pinned.by_key:
-            self._pinned.by_key[key] = line
-        else:
-            self._lines.put(line, recent)
+        self._lines.put(line, recent)
         if after is not before:
             before.lines -= 1
             after.lines += 1
@@ -304,8 +290,7 @@ class LineStore:
         key, before, after = line.key, line.directory, self._directories.empty
         self._keys.remove(key)
         self.by_checksum.remove(key)
-        if key not in self._pinned.by_key:
-            self._lines.remove(line)
+        self._lines.remove(line)
         self._unindex(line)
         self._bytes -= self._bytes_of(line)
         if context.version >= REMOVALS_SINCE:
@@ -325,8 +310,6 @@ class LineStore:
 
     def _unindex(self, line: Line) -> None:
         """Removes the line from all indexes except `_lines`, `_keys`, `by_checksum` and `_bytes`."""
-        if line.key in self._pinned.by_key:
-            self._pinned.remove(line.key)
         line.directory.lines -= 1
         if line.sweep_at is not None:
             self._deadlines.remove(line.key, line.sweep_at, line.version)
@@ -373,7 +356,7 @@ class LineStore:
     def _evict(self, context: ApplyContext) -> None:
         """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
 
-        Never evicts the newest line or a pinned line. An entry that has no steps left still evicts as many lines as
+        Never evicts the last line that is evictable. An entry that has no steps left still evicts as many lines as
         it added. Otherwise a few clients whose writes use up all steps could overfill the store, and the writes of
         all other clients would be rejected.
         """
@@ -384,15 +367,21 @@ class LineStore:
             self._evictable -= 1
             self._evicted += 1
             self._net_added -= 1
-            self._drop(context, self._lines.first(), "evict")
+            line = self._lines.next_to_evict(self.policy, self._spared_from)
+            self._drop(context, line, "evict")
+            if line.category in PERMANENT_CATEGORIES and self.policy is DEFAULT_POLICY:
+                context.events.append((PERMANENT_EVICTED_TOPIC, None))
 
     def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
         """Returns whether the store exceeds a limit by more than the given margin and has a line to evict."""
-        evictable, limit = self._lines.length, self._limit
-        count = evictable + len(self._pinned.by_key)
+        count, limit = self._lines.length, self._limit
+        if self.large is not None and self.unsettled:
+            # The large commit may add its lines before it removes others. That must not cause evictions.
+            freed_lines, freed_bytes = self.large.progress.growth.net_freed()
+            spare_lines, spare_bytes = spare_lines + freed_lines, spare_bytes + freed_bytes
         counted_bytes = self._bytes + self._tag_bytes * self._tags.live_count
         is_over = counted_bytes > limit["bytes_max"] + spare_bytes or count > limit["lines_max"] + spare_lines
-        return is_over and evictable > 1
+        return is_over and self._lines.count_evictable(self.policy) > 1
 
     def _is_eviction_behind(self) -> bool:
         """Returns whether the store is so overfull that writes must be rejected. Call this only if `_is_spent`."""
@@ -414,11 +403,9 @@ class LineStore:
 
     def line(self, key: str) -> Line | None:
         """Returns the line of `key` as of the last applied entry, unless it is missing, expired or invalidated."""
-        line = self._lines.get(key)
+        line = self._row(key)
         if line is None:
-            line = self._pinned.by_key.get(key)
-            if line is None:
-                return None
+            return None
         if line.expires_at is not None and line.expires_at <= self._time_ms + self.outages_ms * (not line.is_lock):
             return None
         if line.tags and self._tags.is_dead(line):
@@ -449,7 +436,7 @@ class LineStore:
         return self._row(key) is not None or key in self.unsettled
 
     def is_pinned(self, key: str) -> bool:
-        return key in self._pinned.by_key
+        return key in self._pinned
 
     def lease_token(self, key: str) -> int | None:
         lease = self.fill_lease(key)
@@ -476,16 +463,12 @@ class LineStore:
     def statistics(self) -> Statistics:
         tags, leases = len(self._tags), len(self._fill_leases)
         counted_bytes = self._bytes + self._tag_bytes * tags
-        lines = len(self._lines) + len(self._pinned.by_key)
-        return Statistics(lines, counted_bytes, self._evicted, self._expired, tags, leases)
-
-    def pinned_usage(self) -> tuple[int, int]:
-        """Returns the number and the bytes of the pinned lines."""
-        return len(self._pinned.by_key), self._pinned.bytes
+        return Statistics(self._lines.length, counted_bytes, self._evicted, self._expired, tags, leases)
 
     def used(self) -> dict[str, int]:
         found = self.statistics()
-        return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": found.fill_leases}
+        leases = found.fill_leases + self._fill_leases.extra_weight
+        return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": leases}
 
 
 def _holders(directories: Iterable[Directory]) -> tuple[str, ...]:

@@ -11,7 +11,7 @@ a line with version 15 belongs to the generation that ended at 20.
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
-from operator import attrgetter
+from operator import attrgetter, contains
 
 from msgspec import Struct
 
@@ -111,6 +111,10 @@ class Tags:
             if not generation.keys:
                 self._forget(generation)
         return tuple(tags)
+
+    def count_new(self, tags: tuple[str, ...]) -> int:
+        """Returns how many of these distinct tags have no live line."""
+        return len(tags) - sum(map(contains, self._parts_of(tags), tags))
 
     def keys_of(self, tag: str) -> KeySet:
         found = self.live.get(tag)

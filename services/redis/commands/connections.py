@@ -4,7 +4,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from mufakat_server.services.cache.databases import DATABASES
+from mufakat_server.services.cache.eviction import set_policy
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
+from mufakat_server.services.cache.replicated.policies import POLICIES
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, forget
 from mufakat_server.services.redis.commands.keyspace import count_keys
@@ -264,8 +266,11 @@ def info(session: Session, arguments: Arguments) -> Any:
             "tcp_port": context.settings.redis_port,
         },
         "Clients": {"connected_clients": int(clients), "blocked_clients": len(context.parts[Waiters])},
-        # Job queue libraries warn unless they see `noeviction`. Their data is safe: only plain strings are evicted.
-        "Memory": {"used_memory": found.bytes, "maxmemory_policy": "noeviction", "mufakat_evicts": "plain strings"},
+        "Memory": {
+            "used_memory": found.bytes,
+            "maxmemory": store.limits.in_force["bytes_max"],
+            "maxmemory_policy": store.policy.name,
+        },
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {"evicted_keys": found.evicted, "expired_keys": found.expired},
         "Replication": {"role": "master" if sentinel.serves() else "slave", "connected_slaves": 0},
@@ -281,7 +286,6 @@ def info(session: Session, arguments: Arguments) -> Any:
 
 #: Values for `CONFIG GET` that clients and tools look up. `CONFIG SET` changes none of them.
 _CONFIG = {
-    "maxmemory-policy": "allkeys-lru",
     "appendonly": "yes",
     "appendfsync": "always",
     "save": "",
@@ -298,6 +302,7 @@ def config(session: Session, arguments: Arguments) -> Any:
     if subcommand == b"GET":
         machine = session.call.context.nodes[session.call.group].machine.inner
         values = {**_CONFIG, "maxmemory": str(machine.limits.in_force["bytes_max"])}
+        values["maxmemory-policy"] = machine.policy.name
         patterns = [glob(name.lower()) for name in arguments[2:]]
         return {
             name.encode(): value.encode()
@@ -308,6 +313,8 @@ def config(session: Session, arguments: Arguments) -> Any:
         return OK
     if subcommand == b"HELP":
         return _help("CONFIG", _CONFIG_SUBCOMMANDS)
+    if len(arguments) == 4 and arguments[2].lower() == b"maxmemory-policy":
+        return _set_policy(session, arguments)
     if len(arguments) == 4 and arguments[2].lower() == b"notify-keyspace-events":
         if not set(arguments[3]) <= set(_CONFIG["notify-keyspace-events"].encode()):
             raise RedisError("ERR only the key events del, expired and evicted exist (gxeKE), and they are always on")
@@ -316,3 +323,18 @@ def config(session: Session, arguments: Arguments) -> Any:
         f"ERR Unknown option or number of arguments for CONFIG SET - '{text_of(arguments[2])}'. See `mufakat config` "
         "for the cluster's settings"
     )
+
+
+async def _set_policy(session: Session, arguments: Arguments) -> Any:
+    call, name = session.call, text_of(arguments[3]).lower()
+    if session.has_tokens:
+        call.check_role("admin", arguments, is_audited=True)
+    with call.audit_entry(arguments, database=session.database).recording():
+        call.check_unlimited("the eviction policy of the whole cache")
+        if name not in POLICIES:
+            raise RedisError(
+                "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be one "
+                f"of the following: {', '.join(POLICIES)}"
+            )
+        await set_policy(call, name)
+    return OK

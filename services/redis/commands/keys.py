@@ -24,7 +24,7 @@ _ENCODINGS = {
 @data("touch", -2, ALL_KEYS)
 def exists(staged: StagedChanges, arguments: Arguments) -> Any:
     staged.spend_elements(len(arguments) - 1)
-    return sum(staged.stored(key) is not None for key in paced(staged, arguments[1:]))
+    return sum(map(staged.exists, paced(staged, arguments[1:])))
 
 
 @data("type", 2)

@@ -280,7 +280,7 @@ def swapdb(staged: StagedChanges, arguments: Arguments) -> Any:
     first = database_of(arguments[1], "invalid first DB index")
     databases = first, database_of(arguments[2], "invalid second DB index")
     # A key grows when it leaves database 0, because its name is escaped. The reserve lets a full cache swap anyway.
-    staged.consumes = True
+    staged.intent.drains, had_collections = True, staged.intent.has_collections
     for key in {key: None for database in databases for key in _staged_keys(staged, database)}:
         values = []
         for database in databases:
@@ -291,6 +291,8 @@ def swapdb(staged: StagedChanges, arguments: Arguments) -> Any:
                 staged.remove(key, is_deletion=False)
                 if value is not None:
                     staged.store(key, *value)
+    # The strings of a database do not belong to its collections, so they must not be pinned with them.
+    staged.intent.has_collections = had_collections
     return OK
 
 

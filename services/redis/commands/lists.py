@@ -46,7 +46,6 @@ class List(Container):
     def drop(self, is_left: bool, count: int) -> None:
         start = 0 if is_left else self.count - count
         self.cut(start, start + count)
-        self.staged.consumes = True
 
     def positions(self, element: bytes, *, reverse: bool = False, examined: int = 0) -> Iterator[int]:
         """Yields the positions of an element. A nonzero `examined` limits how many elements are compared."""
@@ -199,9 +198,7 @@ def linsert(staged: StagedChanges, arguments: Arguments) -> Any:
 def lrem(staged: StagedChanges, arguments: Arguments) -> Any:
     count, found = integer(arguments[2]), List(staged, arguments[1])
     positions = islice(found.positions(arguments[3], reverse=count < 0), min(abs(count), found.count) or None)
-    removed = found.cut_all(reversed([*positions]) if count < 0 else positions)
-    staged.consumes |= removed > 0
-    return removed
+    return found.cut_all(reversed([*positions]) if count < 0 else positions)
 
 
 @data("lpos", -3)

@@ -100,7 +100,6 @@ def spop(staged: StagedChanges, arguments: Arguments) -> Any:
     found = Container(staged, arguments[1], SET)
     keys = sample(found, 0, found.count, count)[0]
     found.update(dict.fromkeys(paced_strings(staged, keys)))
-    staged.consumes |= bool(keys)
     members = Members(unhashed(staged, keys))
     return members if len(arguments) == 3 else next(iter(members), None)
 

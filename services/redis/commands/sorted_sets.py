@@ -106,7 +106,6 @@ class SortedSet(Container):
                 position = self.rank(BY_MEMBER + hashed(key[_MEMBER_AT:]))
                 self.cut(position, position + 1)
         self.cut(size - count + start, size - count + stop)
-        self.staged.consumes = True
         return count
 
     def pop(self, is_lowest: bool, count: int) -> list[Scored]:
@@ -188,7 +187,6 @@ def zrem(staged: StagedChanges, arguments: Arguments) -> Any:
     found, members = SortedSet(staged, arguments[1]), arguments[2:]
     size = found.size
     found.change(zip(members, found.scores(members), repeat(None)))
-    staged.consumes |= found.size < size
     return size - found.size
 
 

@@ -149,7 +149,7 @@ class _Claim:
     def finish(self, before: dict[int, Pending]) -> list[Any]:
         """Stores the changes, and returns the claimed entries. `before` has the current records."""
         if self._claimed:
-            self._staged.consumes = True
+            self._staged.intent.drains = True
             self._group.touch(self._consumer)
         self._group.assign(self.changes, before)
         return self._claimed

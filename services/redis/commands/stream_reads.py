@@ -11,6 +11,7 @@ from mufakat_server.services.cache.layouts import STREAM, id_text
 from mufakat_server.services.redis.blocking import blocks
 from mufakat_server.services.redis.containers import ReplyRoom
 from mufakat_server.services.redis.errors import syntax_error, text_of
+from mufakat_server.services.redis.intents import room_for_deliveries
 from mufakat_server.services.redis.numbers import check_option_count, integer
 from mufakat_server.services.redis.pacing import paced
 from mufakat_server.services.redis.replies import NO_ARRAY, ByStream, RedisError
@@ -136,9 +137,11 @@ def xreadgroup(staged: StagedChanges, arguments: Arguments) -> Any:
 
 def _deliver(group: Group, given: _Options, room: ReplyRoom) -> list[Any]:
     staged = group.stream.staged
-    entries = group.stream.entries_after(group.last_id, given.count, room, group.pending_bytes(given.consumer))
+    pending_bytes = group.pending_bytes(given.consumer)
+    count = min(given.count, max(1, room_for_deliveries(staged.context) // pending_bytes))
+    entries = group.stream.entries_after(group.last_id, count, room, pending_bytes)
     if entries:
-        staged.consumes = True
+        staged.intent.drains = True
         group.touch(given.consumer)
         group.advance(paced(staged, entries))
         if given.acknowledges:

@@ -74,6 +74,8 @@ def set_value(staged: StagedChanges, arguments: Arguments) -> Any:
         "IFNE": before is None or before != given.get("IFNE"),
     }[condition]
     if holds:
+        if condition == "NX" and ttl_ms is None:
+            staged.intent.missing[staged.name(key)] = None
         staged.set(key, value, ttl_ms, is_pinned=condition == "NX" and ttl_ms is not None)
     if "GET" in given:
         return before
@@ -82,7 +84,7 @@ def set_value(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("setnx", 3, writes=True)
 def setnx(staged: StagedChanges, arguments: Arguments) -> Any:
-    if staged.stored(arguments[1]) is not None:
+    if staged.exists(arguments[1]):
         return 0
     staged.set(arguments[1], arguments[2])
     return 1

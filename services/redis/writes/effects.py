@@ -26,12 +26,13 @@ def commit_of(batch: Batch, node: str, boot: str, seen_index: int) -> Commit:
         scripts=tuple(staged.loaded.values()),
         edits=tuple([change.value.edit(name) for name, change in items if type(change.value) is Draft]),
         messages=tuple(staged.messages),
-        uses_reserve=bool(items) and staged.uses_reserve,
         missing=tuple(batch.missing),
         wall_ms=staged.wall_ms,
         copied_expiries=tuple([(key, each.ttl_ms.line.key) for key, each in items if type(each.ttl_ms) is StoredTtl]),
         replies=pack_known((boot, batch.replies)),
         seen_index=seen_index,
+        purpose=staged.purpose,
+        claimed=tuple([name for name, change in items if change.is_claim]),
     )
 
 
@@ -77,9 +78,11 @@ class _Part:
             yield
         for name, change in staged.changes.items():
             if isinstance(change.value, Draft):
-                yield from self._add_edit(change.value.edit(name))
+                yield from self._add_edit(change.value.edit(name, staged.spend))
             if isinstance(change.ttl_ms, StoredTtl):
                 self._add("copied_expiries", (name, change.ttl_ms.line.key), len(change.ttl_ms.line.key))
+            if change.is_claim:
+                self._add("claimed", name, len(name))
             each = _change_of(name, change)
             self._add("changes", each, CHANGE_WEIGHT * (1 + len(change.tags)) + len(name) + len(each[1] or b""))
             yield

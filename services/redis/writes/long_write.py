@@ -86,7 +86,7 @@ class LongWrite:
         for part in parts_of(batch, self.origin.boot):
             self._append_part(part)
             parts += 1
-        self._append(encode_command(DecideLarge(parts, staged.uses_reserve, self.origin.seen_index)))
+        self._append(encode_command(DecideLarge(parts, staged.purpose, self.origin.seen_index)))
         self.phase, self._reservations.decided = Phase.DECIDING, staged.changes
 
     def _reserve(self, name: str) -> None:

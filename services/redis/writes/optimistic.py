@@ -16,7 +16,7 @@ from mufakat_server.common.runtime import settle
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.commands import Commit, SetSubscriptions
+from mufakat_server.services.cache.replicated.commands import DRAINING, Commit, SetSubscriptions
 from mufakat_server.services.cache.replicated.committing import FAILED_TOPIC
 from mufakat_server.services.cache.replicated.kept_replies import Replied
 from mufakat_server.services.cache.writing import write
@@ -162,7 +162,8 @@ class OptimisticWriter:
             return await write(self._call, Commit(command.versions, command.changes, command.node))
         self._number += 1
         newer = {name: Commit.ADDED[name] for name, since in Commit.FIELDS_SINCE.items() if since >= ONE_WRITER_SINCE}
-        command = replace(command, sender=self._sender, number=self._number, **newer)
+        uses_reserve = command.purpose == DRAINING
+        command = replace(command, sender=self._sender, number=self._number, uses_reserve=uses_reserve, **newer)
         if batch.missing:
             command = replace(command, absent_since=self._ran_index)
         if command.messages and not self._losses:

@@ -1,4 +1,4 @@
-// Shows the limits of each group and their usage, and changes a limit.
+// Shows the limits of each group and their usage, and changes a limit or the cache's eviction policy.
 
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count } from "./format.js";
@@ -18,7 +18,15 @@ const AT_LIMIT = { rejects: "At the limit, new requests are rejected.", forgets:
 const ABOVE_LIMIT = {
   rejects: "New requests are rejected until the usage is below it.",
   forgets: "The oldest data will be removed early.",
-  evicts: "The oldest keys are removed at once.",
+  evicts: "The oldest keys are removed at once, unless the eviction policy protects them.",
+};
+
+/** What a full cache does, by eviction policy. */
+const POLICIES = {
+  "volatile-first": "A full cache evicts plain strings. Those that Redis clients wrote without an expiry go last.",
+  noeviction: "A full cache evicts nothing and rejects writes.",
+  "volatile-lru": "A full cache evicts keys with an expiry, except locks.",
+  "allkeys-lru": "A full cache evicts any key except locks, including job queues.",
 };
 
 /** Older releases do not report `when_full`, so the name decides for them. */
@@ -65,6 +73,7 @@ function Group({ site, group }) {
     <div class="title"><h2 id="limits-${group}">${TITLES[group]}</h2></div>
     <${Problem} error=${problem} />
     <${Done} text=${told} />
+    ${answer && group === "cache" ? html`<${Eviction} site=${site} onSet=${again} />` : null}
     ${answer ? html`<table class="limits stacked">
       <thead><tr><th scope="col">Name</th><th scope="col">Used</th><th scope="col" class="number">Limit</th>
         <th scope="col" class="number">Default</th><td></td></tr></thead>
@@ -78,6 +87,27 @@ function Group({ site, group }) {
       </tr>`)}</tbody>
     </table>` : null}
   </section>`;
+}
+
+function Eviction({ site, onSet }) {
+  const { answer, again } = useAnswer(site, "cache.eviction", {}, { group: "cache", isOptional: true });
+  const [chosen, setChosen] = useState(null);
+  if (!answer) return null;
+  const policy = chosen ?? answer.policy;
+  const save = async () => {
+    await site.ask("cache.set_eviction", { policy }, { group: "cache" });
+    again();
+    onSet();
+  };
+  return html`<div class="title">
+    <p>Eviction policy: <code>${answer.policy}</code>. ${POLICIES[answer.policy]}</p>
+    <${AskFirst} name="Change policy" title="Change the eviction policy?" onYes=${save} onClose=${() => setChosen(null)}>
+      <div class="fields"><label><span>Policy</span>
+        <select value=${policy} onChange=${(event) => setChosen(event.target.value)}>
+          ${Object.keys(POLICIES).map((each) => html`<option value=${each}>${each}</option>`)}</select></label></div>
+      <p>${POLICIES[policy]} This applies to all databases and clients at once.</p>
+    <//>
+  </div>`;
 }
 
 function formatOf(name) {

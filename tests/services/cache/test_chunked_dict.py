@@ -48,13 +48,13 @@ def test_recent_lines_are_in_the_order_of_their_last_use(seed: int):
     for index in range(1, 600):
         key = f"{rng.randrange(40)}"
         before = twin.pop(key, None)
-        assert lines.get(key) is before
+        assert before is None or lines[key] is before
         if before is None or rng.random() < 0.8:
-            twin[key] = Line(key, b"1", index, index, None, None, nobody)
+            twin[key] = Line(key, b"1", index, index, None, None, nobody, category=rng.randrange(3))
             lines.put(twin[key], before)
         else:
             lines.remove(before)
-        assert (lines.values(), len(lines)) == (list(twin.values()), len(twin))
+        assert (list(lines.unpinned()), lines.length) == (list(twin.values()), len(twin))
 
 
 def test_number_of_pieces_stays_small():

@@ -81,7 +81,7 @@ def test_lines_are_evicted_until_the_bytes_fit_but_never_the_newest():
     log.apply(Put("d", b"x" * 14, "node1"))
     assert log.machine.page("", "", 10) == ["c", "d"]
     assert log.machine.statistics().bytes == 25 + 2 * LINE_OVERHEAD_BYTES
-    log.apply(Put("big", b"x" * 2_000, "node1"))
+    log.apply(Put("big", b"x" * 700, "node1"))
 
     assert log.machine.page("", "", 10) == ["big"]
     assert [(each.cause, each.key) for each in log.transitions] == [("write", "big"), ("evict", "c"), ("evict", "d")]

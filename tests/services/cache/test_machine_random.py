@@ -112,6 +112,8 @@ class ReferenceCache:
         for key, _, _, if_version, *_ in sorted(items):
             if if_version not in (None, self._version(key)):
                 return self._mismatch(key)
+        if len({key for key, row in self.lines.items() if row.is_pinned} | {item[0] for item in items}) > LINES_MAX:
+            return {"ok": False, "reason": "quota", "limit": "lines_max", "limit_value": LINES_MAX}
         for key, value, ttl, _, *tags in items:
             self._write(index, key, value, node, None if ttl is None else now + ttl, tags[0] if tags else ())
         self._evict()
@@ -126,7 +128,8 @@ class ReferenceCache:
         for change in command.changes:
             self._change(index, now, change, command.node)
         pinned, pinned_before = (sum(row.is_pinned for row in rows.values()) for rows in (self.lines, before))
-        if pinned > max(pinned_before, LINES_MAX // 2):
+        staying = sum(row.is_pinned or row.version == index for row in self.lines.values())
+        if pinned > max(pinned_before, LINES_MAX // 2) or staying > LINES_MAX:
             self.lines, self.leases = before, leases
             return {"ok": False, "reason": "quota", "limit": "lines_max", "limit_value": LINES_MAX}
         self._evict()
@@ -305,7 +308,7 @@ def walk(chance: Random, met: set[str]) -> None:
         assert {k: (r.value, r.version, r.expires_at, r.tags, r.holders) for k, r in twin.lines.items()} == {
             k: (r.value, r.version, r.expires_at, r.tags, dict(r.directory.holders)) for k, r in seen.items()
         }
-        pinned = set(seen) & set(log.machine._pinned.by_key)
+        pinned = set(seen) & set(log.machine._pinned)
         assert {key for key, row in twin.lines.items() if row.is_pinned} == pinned
         assert {key: log.machine.lease_token(key) for key in KEYS if log.machine.lease_token(key)} == {
             key: lease[0] for key, lease in twin.leases.items()

@@ -1,5 +1,6 @@
 """Shared helpers for the cache tests: a log for one state machine, and a comparable view of its state."""
 
+from copy import deepcopy
 from typing import Any
 
 from mufakat_server.common.wire import pack, unpack
@@ -43,7 +44,7 @@ def coordinator(cluster: Cluster, node: str = "node1") -> FillCoordinator:
 
 def lines_of(machine: CacheMachine) -> list[Line]:
     """Returns all stored lines, including expired and invalidated lines that are not swept yet."""
-    return [*machine._lines.values(), *machine._pinned.by_key.values()]
+    return [*machine._lines.unpinned(), *machine._pinned.values()]
 
 
 def observable(machine: CacheMachine) -> dict[str, Any]:
@@ -51,9 +52,9 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
     deadlines, leases, tags = machine._deadlines, machine._fill_leases, machine._tags
     return {
         "snapshot": list(machine.snapshot()),
-        "recency": [line.key for line in machine._lines.values()],
+        "recency": [list(order) for order in machine._lines._orders],
         "scan order": sorted(machine.by_checksum.starting_at(0)),
-        "pinned": (list(machine._pinned.by_key), machine._pinned.bytes),
+        "pinned": (list(machine._pinned), deepcopy(machine._lines.usage)),
         "buckets": {time: list(keys) for time, keys in deadlines._buckets.items() if keys},
         "late locks": list(machine._late_locks),
         "lease buckets": {time: list(keys) for time, keys in leases.deadlines._buckets.items() if keys},

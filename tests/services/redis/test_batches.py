@@ -167,7 +167,7 @@ async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):
     await client.together(("SET", "lock", "me", "NX", "PX", 1000), ("APPEND", "lock", "!"))
 
     assert redis.cluster.machine.line("tagged").tags == ("t",)
-    assert "lock" in redis.cluster.machine._pinned.by_key
+    assert "lock" in redis.cluster.machine._pinned
 
 
 async def test_a_client_gets_its_replies_before_all_its_commands_have_run(client, neighbour):

@@ -1,0 +1,98 @@
+"""Shows and sets the cache's eviction policy, and reports the eviction of keys that were meant to stay."""
+
+import asyncio
+from contextlib import suppress
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta, Struct
+
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.answers import Answer, NotKept, done_of
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, READ, WRITE
+from mufakat_server.services.api.operation import Operations, get, post
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.commands import SetEviction
+from mufakat_server.services.cache.replicated.store import PERMANENT_EVICTED_TOPIC
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.replicated.envelope import propose
+
+#: Interval at which a node of a new cluster checks whether it can set the initial policy.
+POLL_S = 0.05
+
+PolicyName = Annotated[
+    Literal["volatile-first", "noeviction", "volatile-lru", "allkeys-lru"],
+    Meta(description="what a full cache evicts"),
+]
+
+logger = get_logger("services.cache.eviction")
+operations = Operations(GROUP)
+
+
+class EvictionQuery(Struct, forbid_unknown_fields=True):
+    pass
+
+
+class EvictionBody(Struct, forbid_unknown_fields=True):
+    policy: PolicyName
+
+
+class Eviction(Answer, kw_only=True):
+    """The eviction policy in force."""
+
+    policy: PolicyName
+
+
+@operations.answers("cache.eviction", get("/cache/eviction"), refuses=READ)
+async def show_eviction(call: Call, body: EvictionQuery) -> Eviction:
+    """Show the eviction policy."""
+    await call.linearizable()
+    return Eviction(policy=call.node().machine.inner.policy.name)
+
+
+@operations.answers(
+    "cache.set_eviction",
+    post("/cache/set_eviction"),
+    refuses=(*WRITE, *LATER),
+    right="admin",
+    example={"policy": "volatile-first"},
+)
+async def set_eviction(call: Call, body: EvictionBody) -> Eviction | NotKept:
+    """Set the eviction policy of the whole cache."""
+    return done_of(await set_policy(call, body.policy), Eviction)
+
+
+async def set_policy(call: Call, name: str) -> dict[str, Any]:
+    """Replicates the policy and returns the result. Raises the errors of `Call.replicate`."""
+    result = await call.replicate(SetEviction(name))
+    if result["ok"]:
+        logger.warning("the eviction policy was set", policy=name, asked_from=call.asked_from)
+    return result
+
+
+async def set_initial_policy(context: NodeContext, node: RaftNode) -> None:
+    """Proposes the policy of this node's settings, until the cache has a policy."""
+    name = context.settings.cache_initial_eviction
+    while name and not node.machine.inner.is_policy_set:
+        # The group may have no leader yet, or an older log version.
+        with suppress(RaftError):
+            await propose(node, SetEviction(name, is_initial=True))
+        await asyncio.sleep(POLL_S)
+
+
+def watch_evictions(context: NodeContext, node: RaftNode) -> None:
+    metrics, log = context.metrics, SparseLog(logger)
+
+    def on_permanent_evicted(event: None) -> None:
+        # A restarted node evicts the same keys again while it replays its log. They are no new losses.
+        if node.is_current:
+            metrics.cache_permanent_evicted_total.add()
+            log.warning(
+                "the full cache evicts Redis strings that have no expiry",
+                advice="raise `bytes_max` or `lines_max`, or choose a policy with `mufakat cache eviction`",
+            )
+
+    metrics.cache_eviction_policy.watch(lambda: [((node.machine.inner.policy.name,), 1)])
+    node.subscribe(PERMANENT_EVICTED_TOPIC, on_permanent_evicted)
