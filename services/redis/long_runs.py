@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
@@ -64,6 +65,8 @@ class LongRun:
         if self._is_abandoned:
             raise Abandoned
         runner = greenlet(function)
+        # A greenlet starts with an empty context. The simulator finds the node of a callback in its context.
+        runner.gr_context = copy_context()
         try:
             while True:
                 result = self._resume(runner)
