@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
-from mufakat_server.raft.deadlines import StepTimer
+from mufakat_server.raft.deadlines import ENDLESS, StepTimer
 from mufakat_server.raft.errors import Overloaded, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.raft.startup_read import CURRENT_TOPIC
@@ -43,7 +43,8 @@ class StartGate:
         node = self._node
         if node.closed is not None:
             raise node.closed
-        if len(self._waiting) >= node.config.proposals_max:
+        # Only Redis commands have no deadline. They are limited by their connections, and would not be retried.
+        if len(self._waiting) >= node.config.proposals_max and deadline_ms != ENDLESS:
             raise Overloaded("too many requests are waiting for this node to start")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()

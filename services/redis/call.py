@@ -1,13 +1,15 @@
 """Adapts a Redis connection to `Call`, the request object that the cache's read and write functions expect."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, ClassVar
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.tokens import Token
 from mufakat_server.raft.deadlines import ENDLESS
+from mufakat_server.raft.errors import Overloaded
 from mufakat_server.services.api.access import check_role, name_refused, out_of_bounds
 from mufakat_server.services.api.audit import AuditEntry
 from mufakat_server.services.api.call import Call
@@ -21,6 +23,8 @@ from mufakat_server.services.replicated.versions import newest, since
 
 #: The audit log records this many words of a command. A valid administrative command has no more.
 AUDITED_WORDS_MAX = 4
+#: While the node has too many pending requests, a command tries again at this interval.
+OVERLOADED_POLL_S = 0.02
 
 
 class RedisCall(Call):
@@ -80,17 +84,26 @@ class RedisCall(Call):
     def is_disconnected(self) -> bool:
         return self.is_gone
 
-    def replicate(
-        self, command: Command, *, step: int = 0, group: str = ""
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
+    async def replicate(self, command: Command, *, step: int = 0, group: str = "") -> dict[str, Any]:
         version = self.node().machine.version
         if newest[type(command)] > version and since(command) > version:
-            return self._replicate_once_known(command, step, group)
-        return super().replicate(command, step=step, group=group)
+            await self.wait_for_version(since(command))
+        return await self._once_admitted(partial(super().replicate, command, step=step, group=group))
 
-    async def _replicate_once_known(self, command: Command, step: int, group: str) -> dict[str, Any]:
-        await self.wait_for_version(since(command))
-        return await super().replicate(command, step=step, group=group)
+    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+        return self._once_admitted(partial(super().replicate_without_key, command))
+
+    async def _once_admitted(self, propose: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+        """Waits while other clients overload the node and the log advances. Redis clients do not retry by
+        themselves. The limit of connections also limits the number of waiting commands."""
+        node = self.node()
+        since_ms = node.now_ms()
+        while True:
+            with suppress(Overloaded):
+                return await propose()
+            if node.deadlines.is_stuck(since_ms, node.config.leader_wait_ms, node.now_ms()):
+                raise node.why_no_leader()
+            await asyncio.sleep(OVERLOADED_POLL_S)
 
     async def wait_for_version(self, version: int) -> None:
         """Waits, for a limited time, until the log version reaches `version`. Each version enables more commands.

@@ -144,3 +144,25 @@ def test_reconnected_node_does_not_grant_a_lock_that_another_client_holds(world)
         return await first.heard(), await second("GET", "k")
 
     assert world.run(compete()) == (None, b"B")
+
+
+@pytest.mark.parametrize("is_starting", [False, True])
+def test_redis_clients_wait_while_a_node_has_too_many_pending_requests(is_starting):
+    keys, settings = range(8), {"MUFAKAT_REDIS_PORT": str(REDIS_PORT), "MUFAKAT_PROPOSALS_MAX": "2"}
+
+    async def run(node, commands):
+        clients = [await connect(node) for _ in commands]
+        world.loop.after(10_000, world.mend)
+        return await asyncio.gather(*(client(*words) for client, words in zip(clients, commands, strict=True)))
+
+    with mufakat_world(seed=5, groups=("cache",), settings=settings) as world:
+        world.until_all_serve()
+        follower = next(node for node in world.nodes.values() if node is not world.leader("cache"))
+        world.run(run(world.leader("cache"), [("SET", key, "v") for key in keys]))
+        if is_starting:
+            follower.kill()
+            world.isolate(follower.name)
+            follower.start()
+            world.until(lambda: REDIS_PORT in follower.host.listening, 10, "the node listens")
+
+        assert world.run(run(follower, [("GET", key) for key in keys])) == [b"v"] * len(keys)
