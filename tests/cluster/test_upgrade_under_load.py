@@ -1,0 +1,135 @@
+"""Upgrades real nodes of an earlier release one by one, while Redis clients write the same keys through all of them.
+
+With the last node, the writes change from `services.redis.writes.optimistic` to the writer at the leader.
+"""
+
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from itertools import count
+from pathlib import Path
+from threading import Event
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from bench.checkout import code_path
+from mufakat_server.services.launcher.nodes import stop_nodes
+from mufakat_server.services.replicated.versions import KNOWN
+from tests.cluster.tools import (
+    ASK_AGAIN_SECONDS,
+    COMMAND,
+    NODES,
+    ROOT,
+    Cluster,
+    call,
+    replicas_agree,
+    running_cluster,
+    wait_until,
+)
+
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+
+RELEASE, RELEASED_VERSION = "b5d9ecf4", 8
+SCRIPT = "redis.call('rpush', KEYS[1], ARGV[1]) return redis.call('incr', KEYS[2])"
+#: Each write returns its position among the writes of its key.
+WRITES = {
+    "counter": lambda client, value: client.incr("counter"),
+    "list": lambda client, value: client.rpush("list", value),
+    "script": lambda client, value: client.eval(SCRIPT, 2, "script", "script runs", value),
+}
+#: Each writer completes at least this many writes between two steps of the upgrade.
+WRITES_PER_STEP = 30
+
+
+def connect(cluster: Cluster, node_id: str) -> redis.Redis:
+    """Returns a client that never sends a command twice."""
+    port = 6380 + cluster.port_offset + NODES.index(node_id)
+    return redis.Redis("127.0.0.1", port, socket_timeout=30, retry=Retry(NoBackoff(), 0), decode_responses=True)
+
+
+@dataclass
+class Writer:
+    node_id: str
+    key: str
+    #: The reply to each confirmed value.
+    positions: dict[str, int] = field(default_factory=dict)
+    #: The values whose connection closed before the reply.
+    unknown: list[str] = field(default_factory=list)
+    errors: list[Exception] = field(default_factory=list)
+
+    def run(self, cluster: Cluster, is_over: Event) -> None:
+        values = (f"{self.node_id} {number}" for number in count())
+        while not is_over.is_set():
+            value = None
+            try:
+                with connect(cluster, self.node_id) as client:
+                    client.ping()
+                    while not is_over.is_set():
+                        value = next(values)
+                        self.positions[value] = WRITES[self.key](client, value)
+            except redis.RedisError as error:
+                self.errors.append(error)
+                if value and type(error) is redis.ConnectionError:
+                    self.unknown.append(value)
+                time.sleep(ASK_AGAIN_SECONDS)
+
+
+@pytest.fixture
+def released_code(tmp_path: Path) -> Path:
+    archive = subprocess.run(["git", "archive", "--prefix=old/", RELEASE], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"this clone does not have the commit {RELEASE}")
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path, check=True)
+    return tmp_path / "old"
+
+
+def wait_for_load(cluster: Cluster, writers: list[Writer], version: int) -> None:
+    wait_until(lambda: all(call(at, "/status")[1]["groups"]["cache"]["version"] == version for at in cluster.ports()))
+    goals = [(each, len(each.positions) + WRITES_PER_STEP) for each in writers]
+    wait_until(lambda: all(len(each.positions) >= goal for each, goal in goals), timeout_seconds=60)
+
+
+def check_writes(client: redis.Redis, key: str, writers: list[Writer]) -> None:
+    positions = {value: position for each in writers for value, position in each.positions.items()}
+    unknown = {value for each in writers for value in each.unknown}
+    total = int(client.get(key)) if key == "counter" else client.llen(key)
+    print(f"{key}: {len(positions)} confirmed, {len(unknown)} without a reply, {total} stored")
+    assert len(positions) == len(set(positions.values()))
+    assert max(positions.values()) <= total <= len(positions) + len(unknown)
+    if key != "counter":
+        stored = client.lrange(key, 0, -1)
+        assert len(stored) == len(set(stored))
+        assert positions == {value: position for position, value in enumerate(stored, 1) if value not in unknown}
+
+
+def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path, released_code):
+    old_command = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(released_code)}", *COMMAND, "serve")
+    writers, is_over = [Writer(node_id, key) for node_id in NODES for key in WRITES], Event()
+    with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(9) as pool:
+        cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))
+        wait_for_load(cluster, [], RELEASED_VERSION)
+        runs = [pool.submit(each.run, cluster, is_over) for each in writers]
+        try:
+            for node_id in NODES:
+                wait_for_load(cluster, writers, RELEASED_VERSION)
+                for each in writers:
+                    each.errors.clear()
+                stop_nodes(cluster.surroundings, [node_id])
+                cluster.start(node_id)
+            wait_for_load(cluster, writers, KNOWN)
+        finally:
+            is_over.set()
+        for each in runs:
+            each.result()
+
+        # The clients of the running nodes do not notice the change of the log version.
+        assert [error for each in writers if each.node_id != NODES[-1] for error in each.errors] == []
+        with connect(cluster, NODES[0]) as client:
+            for key in WRITES:
+                check_writes(client, key, [each for each in writers if each.key == key])
+            assert client.llen("script") == int(client.get("script runs"))
+        assert replicas_agree(cluster.ports(), "cache")
