@@ -10,6 +10,7 @@ from tests.simulation.campaign import Outcome, report_campaign
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, OBSERVATIONS, SITUATIONS
+from tests.simulation.large_commits import LARGE_COMMITS
 from tests.simulation.plan import FAULT_WEIGHTS, OUTSIDE_OF_LEASES, SERVICES, TRANSACTIONS, Plan
 from tests.simulation.planted import CORE, load_bugs
 from tests.simulation.run import Skipped, run_seed
@@ -72,10 +73,11 @@ def main() -> int:
     if arguments.core:
         return report(core.run_seed, common=core_plan.FAULTS)
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
-    common, rare = [f"fault: {kind}" for kind in FAULT_WEIGHTS], (*FAULTS, *SITUATIONS, *OBSERVATIONS)
+    common = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
+    rare = (*FAULTS, *SITUATIONS, *OBSERVATIONS, *LARGE_COMMITS)
     if arguments.transactions:
         faults = [f"fault: {kind}" for kind in FAULT_WEIGHTS if kind not in OUTSIDE_OF_LEASES]
-        common, rare = [*faults, *OBSERVATIONS, "log: snapshot installed"], ()
+        common, rare = [*faults, *OBSERVATIONS, *LARGE_COMMITS], ()
     return report(partial(run_seed, left_out=skipped, group=group), common=common, rare=rare, seeds_per_process=1)
 
 

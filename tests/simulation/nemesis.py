@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
 from mufakat_server.services.simulation.node import Node
 from tests.simulation.busy_host import BusyHost
 from tests.simulation.faults import SLOW_DISK_S, Faults, Undo
+from tests.simulation.large_commits import MOMENTS, moment_at_leader
 from tests.simulation.plan import Plan
 
 if TYPE_CHECKING:
@@ -33,6 +35,8 @@ STOP_US_MAX = 5_500_000
 #: A stopping node cancels the requests of its waiting clients, and gives up after `raft.node.DRAIN_SECONDS_MAX`.
 #: This value is slightly lower, to allow for clock drift.
 PARTING_US = 900_000
+#: In a plan with reduced sizes, a fault waits this long for a moment of a large commit, and checks at this interval.
+AIM_US_MAX, AIM_STEP_US = 400_000, 500
 
 
 class Nemesis(Faults):
@@ -172,17 +176,27 @@ class Nemesis(Faults):
         plan = self._plan
         number, self.count = self.count, self.count + 1
         # Each fault has its own random number generator, so skipping a fault does not change the others.
-        random = self._random = Random(f"nemesis {plan.seed} {number}")
+        random = Random(f"nemesis {plan.seed} {number}")
         kind = random.choices(tuple(plan.faults), tuple(plan.faults.values()))[0]
         gap_s, length_s = random.uniform(0.2, 1.8), random.uniform(0.2, 1.8)
-        if number not in self._run.left_out.faults:
-            self._chosen = []
+
+        def strike() -> None:
+            self._random, self._chosen = random, []
             undo = getattr(self, "_" + kind)()
             if undo is not None:
                 self._world.count(f"fault: {kind}")
                 spans = self._meet(kind)
                 self._after(plan.fault_length_s * length_s, lambda: self._undo(undo, spans))
+
+        if number not in self._run.left_out.faults:
+            self._aim(strike, MOMENTS[(plan.seed + number) % 2], AIM_US_MAX if plan.sizes else 0)
         self._after(plan.fault_gap_s * gap_s, self._next)
+
+    def _aim(self, strike: Callable[[], None], moment: str, left_us: int) -> None:
+        if left_us > 0 and moment_at_leader(self._world) != moment:
+            self._world.loop.after(AIM_STEP_US, self._aim, strike, moment, left_us - AIM_STEP_US)
+        elif not self._stopped:
+            strike()
 
     def _undo(self, undo: Undo, spans: list[list[int | None]]) -> None:
         for span in spans:

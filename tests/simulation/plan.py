@@ -90,6 +90,22 @@ LEASES_MS = (150, 400, 600, 1_500)
 TURN_WORK_FEW = 30
 #: Choices for the work of a Redis command between two pauses. With 300, a command with two splices needs a long run.
 SLICES_STEPS = (SLICE_STEPS, 1_000, 300)
+#: Share of the seeds with the cache in which ordinary Redis commands count as large.
+LARGE_SHARE = 0.6
+#: Choices for the sizes in these seeds, by module in `services` and name. None keeps the real size.
+SIZES = {
+    "redis.writes.effects.PART_WEIGHT": (500, 1_550, 3_000),
+    "redis.writes.long_write.PART_BYTES_MAX": (150, None, None),
+    "redis.writes.batch.PIECE_BYTES": (100, None),
+    "redis.writes.writer.BATCH_BYTES_MAX": (400, None, None),
+    "redis.writes.messages.SECTION_BYTES": (60, 200, None),
+    "redis.writes.link.FRAME_BYTES": (80, None),
+    "redis.writes.link.WINDOW_BYTES": (600, None),
+    "cache.replicated.large_commits.SETTLED_PER_ENTRY_MAX": (1, 1, 2),
+    "cache.replicated.uploads.PIECE_BYTES": (100,),
+    "cache.replicated.kept_replies.REPLIES_BYTES_MAX": (60, None, None),
+    "cache.writing.WHOLE_BYTES_MAX": (60, None, None),
+}
 SERVICES = ("lock", "queue", "cache")
 #: In place of a service: nodes host the cache, and only the clients of `transaction_clients.py` run.
 TRANSACTIONS = "transactions"
@@ -163,6 +179,7 @@ class Plan(SimpleNamespace):
         self._draw_extras(seed)
         if group == TRANSACTIONS:
             self._keep_only_transactions()
+        self._draw_sizes(seed)
         self._draw_host(seed)
 
     @property
@@ -182,6 +199,25 @@ class Plan(SimpleNamespace):
         self.think_s, self.fault_gap_s = min(self.think_s, 0.1), min(self.fault_gap_s, 0.8)
         self.late_us = Random(f"plan {self.seed}, late").choice((0, 20_000, 40_000, 80_000))
         self.manners.pop("sends_much", None)
+
+    def _draw_sizes(self, seed: int) -> None:
+        """Makes large commits frequent, together with changes of the leader and snapshots."""
+        random = Random(f"plan {seed}, sizes")
+        #: The reduced `SIZES`.
+        self.sizes: dict[str, int] = {}
+        #: True if a snapshot of the cache waits for a decided large commit. That state is too short to hit by chance.
+        self.aims_snapshots = False
+        if "cache" not in self.groups or random.random() >= LARGE_SHARE:
+            return
+        self.sizes = {name: size for name, choices in SIZES.items() if (size := random.choice(choices))}
+        if "sends_much" in self.manners:
+            # A value of 1 MB would take 10,000 entries.
+            self.sizes.pop("cache.writing.WHOLE_BYTES_MAX", None)
+        self.slice_steps = random.choice((300, 600))
+        self.faults |= {"kill_leader": 20, "cut_node": 10, "reset_connections": 10}
+        if random.random() < 0.7:
+            self.settings |= SMALL_SNAPSHOTS
+            self.aims_snapshots = bool(self.transaction_clients) and random.random() < 0.5
 
     def _draw_host(self, seed: int) -> None:
         """Draws the load, the sleep and the clock jumps of the host, and whether the timeouts adapt."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from tests.simulation.run import Run
 
 #: Prefixes of the error replies which guarantee that the command was not executed.
-NOT_DONE = ("LOADING ", "READONLY ", "TRYAGAIN ", "OOM ", "ERR max number of clients reached")
+NOT_DONE = ("LOADING ", "READONLY ", "OOM ", "ERR max number of clients reached")
 #: Deletes a lock if it contains the given token.
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0"
 #: Relative frequency of each action, and choices for the length of a pipeline.
@@ -255,7 +255,7 @@ class RedisCacheClient(CacheClient):
         elif deed.kind == "remove":
             deed.found = bool(reply)
         elif deed.kind == "swap" and not reply and deed.ttl_s and self.now_us - deed.asked_us > deed.ttl_s * EARLY_US:
-            # A lock that was taken and expired before the reply gets nil, too (`services.redis.late_replies`).
+            # A lock that was taken and expired before the reply gets nil, too (`redis.writes.late_replies`).
             deed.told_us, deed.fate = None, "unknown"
             return
         elif deed.kind == "swap" and not reply:
@@ -271,7 +271,9 @@ class RedisCacheClient(CacheClient):
         if not isinstance(reply, Refused):
             return
         self.world.count(f"redis: told {reply.partition(' ')[0]}")
-        if not reply.startswith(NOT_DONE):
+        if reply.startswith("TRYAGAIN "):
+            self.run.fail(f"{self.name} was told to try again, which Redis clients do not do: {reply}")
+        elif not reply.startswith(NOT_DONE):
             self.run.fail(f"{self.name} was told by Redis's protocol, and cannot know what that means: {reply}")
         raise NotDone
 

@@ -3,19 +3,26 @@
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from importlib import import_module
 from typing import Any
 from unittest.mock import patch
 
 from mufakat_server.raft import flow_control
+from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.transport import client
 from mufakat_server.services.cache.local import changes
 from mufakat_server.services.redis import staging
+from mufakat_server.services.redis.writes import forwarder, writer
 from mufakat_server.services.simulation import sockets
 from tests.simulation.plan import Plan
 
 #: Used with the low-bandwidth fault `thin_lines`: the backlog at which heartbeats overtake other messages, and half
 #: the size of a socket's send buffer.
 THIN_BUFFER_BYTES = 500
+
+
+def _may_take_snapshot(node: Any) -> bool:
+    return node.group != "cache" or bool(node.machine.inner.unsettled)
 
 
 @contextmanager
@@ -30,6 +37,14 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
         # Scripts pause and time out by the CPU clock, which would make a run depend on the host.
         (time, "thread_time", lambda: 0.0),
     ]
+    for path, size in plan.sizes.items():
+        module, _, name = path.rpartition(".")
+        bounds.append((import_module(f"mufakat_server.services.{module}"), name, size))
+        if name == "SECTION_BYTES":
+            bounds += [(forwarder, name, size), (writer, name, size)]
+    if plan.aims_snapshots:
+        maybe_take = Snapshotter.maybe_take
+        bounds.append((Snapshotter, "maybe_take", lambda self: _may_take_snapshot(self._node) and maybe_take(self)))
     if "thin_lines" in plan.faults:
         bounds += [
             (sockets, "SEND_BUFFER_BYTES", 2 * THIN_BUFFER_BYTES),

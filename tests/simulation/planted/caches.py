@@ -11,13 +11,12 @@ _STORE = "services.cache.replicated.store:LineStore"
 
 _IS_INVALIDATING = "if transition.cause in INVALIDATING:"
 _IS_MORE = "if transition.cause in INVALIDATING - "
-_MAY_SERVE = "        if not self._node.may_serve_locally():\n            return None\n"
 
 BUGS = (
     Bug(
         "hit_after_the_lease",
         f"{_COHERENCE}.hit",
-        _MAY_SERVE,
+        " or not self._node.may_serve_locally()",
         "",
         group="cache",
         symptom="a node that is cut off serves what others have replaced",
@@ -100,8 +99,8 @@ BUGS = (
     Bug(
         "absence_is_told_too_early",
         f"{_COHERENCE}.is_surely_absent",
-        "self._removed.get(key, known_since_ms) <= known_since_ms",
-        "True",
+        "self._removed.get(hash(key), known_since_ms)",
+        "known_since_ms",
         group="cache",
         symptom="a key is told to be absent while others serve its value",
     ),
@@ -119,15 +118,15 @@ BUGS = (
     Bug(
         "old_version_can_be_swapped",
         f"{_MACHINE}._put",
-        "command.if_version != _version(line)",
-        "command.if_version != _version(line) and not 0 < command.if_version < _version(line)",
+        "command.if_version != version_of(line)",
+        "command.if_version != version_of(line) and not 0 < command.if_version < version_of(line)",
         group="cache",
         symptom="a swap overwrites what its client has not seen",
     ),
     Bug(
         "commit_compares_nothing",
         f"{_MACHINE}._conflict",
-        "if version != _version(line):",
+        "if version != version_of(line):",
         "if False:",
         group="cache",
         symptom="a commit changes values although others are not as its client saw them",

@@ -1,23 +1,16 @@
 """Planted bugs in the Redis protocol: missing conflict checks, repeated commits, and lost or repeated elements."""
 
+from tests.simulation.plan import TRANSACTIONS
 from tests.simulation.planted import Bug
 
 BUGS = (
     Bug(
         "redis_commit_compares_nothing",
-        "services.redis.batches:Batches._replicate",
-        "if version != CHANGED}",
-        "if version == CHANGED}",
+        "services.redis.writes.batch:Batch.versions",
+        "if item[1] != CHANGED",
+        "if False",
         group="cache",
         symptom="a command overwrites a change that it has not read",
-    ),
-    Bug(
-        "redis_commit_is_applied_twice",
-        "services.cache.replicated.machine:CacheMachine._commit_once",
-        "if kept is not None:",
-        "if kept is not None and not kept:",
-        group="cache",
-        symptom="a commit that is sent again, because the leader died, counts twice",
     ),
     Bug(
         "redis_lock_is_taken_from_its_holder",
@@ -37,11 +30,12 @@ BUGS = (
     ),
     Bug(
         "redis_long_run_ignores_conflicts",
-        "services.redis.batches:Batches._replicate",
-        "if version != CHANGED}",
-        "if version != CHANGED and staged.long_run is None}",
-        group="cache",
-        symptom="the commit of a long run overwrites a change that arrived after its last pause",
+        "services.redis.writes.effects:_Part.fill",
+        "batch.versions() if staged.changes else ()",
+        "()",
+        group=TRANSACTIONS,
+        symptom="a large commit overwrites a change that arrived after its command had read the key",
+        also=(("services.redis.writes.long_write:LongWrite._reserve", "reservations.names[name] = None", "return"),),
     ),
     Bug(
         "redis_subscriber_stays_after_a_snapshot",

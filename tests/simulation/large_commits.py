@@ -1,0 +1,61 @@
+"""Counts what happens in the middle of large commits (`services.cache.replicated.large_commits`).
+
+Plans with `sizes` turn ordinary commands into large commits, and the nemesis aims its faults at their `MOMENTS`.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from mufakat_server.raft.driver import OPENING_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.simulation.world import World
+
+MOMENTS = ("undecided", "unsettled")
+EVENTS = ("leader killed", "new leader", "snapshot taken", "snapshot installed", "own snapshot loaded")
+LARGE_COMMITS = tuple(f"large commit: {event} while {moment}" for event in EVENTS for moment in MOMENTS)
+
+
+def _moment_of(store: CacheMachine) -> str:
+    return "" if store.large is None else MOMENTS[store.large.progress.is_decided]
+
+
+def moment_at_leader(world: World) -> str:
+    """Returns one of `MOMENTS`, or "" if there is no leader or no large commit."""
+    leader = world.leader("cache")
+    return "" if leader is None else _moment_of(leader.context.nodes["cache"].machine.inner)
+
+
+@contextmanager
+def large_commits_counted(world: World) -> Iterator[None]:
+    start, snapshot = RaftNode.start, CacheMachine.snapshot
+
+    def count(event: str, store: CacheMachine) -> None:
+        if moment := _moment_of(store):
+            world.count(f"large commit: {event} while {moment}")
+
+    def counted_snapshot(store: CacheMachine) -> Iterator[list[Any]]:
+        count("snapshot taken", store)
+        return snapshot(store)
+
+    def observed_start(node: RaftNode) -> None:
+        own_index, led_terms = node.core.log.snapshot.index, set[int]()
+
+        def on_opening(_: object) -> None:
+            if node.core.state.term not in led_terms:
+                led_terms.add(node.core.state.term)
+                count("new leader", node.machine.inner)
+
+        def on_restored(restored: Any) -> None:
+            count("snapshot installed" if restored.index > own_index else "own snapshot loaded", node.machine.inner)
+
+        if node.group == "cache":
+            node.subscribe(RESTORED_TOPIC, on_restored)
+            node.subscribe(OPENING_TOPIC, on_opening)
+            world.loop.process.on_death.append(lambda: node.leads and count("leader killed", node.machine.inner))
+        start(node)
+
+    with patch.object(RaftNode, "start", observed_start), patch.object(CacheMachine, "snapshot", counted_snapshot):
+        yield
