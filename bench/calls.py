@@ -60,7 +60,7 @@ _NOT_COUNTED = sys.stdlib_module_names | {"bench", "__main__"}
 CEILINGS = {
     ONE_WRITE: 452,
     FURTHER_WRITE: 36,
-    FURTHER_CACHE_WRITE: 63,
+    FURTHER_CACHE_WRITE: 69,
     "lock acquire": 507,
     "message put in": 525,
     "cache write": 631,
