@@ -121,6 +121,8 @@ def normalized(words, reply, is_expected):
     if isinstance(reply, Refused):
         # Redis cuts a quoted argument at a zero byte, may end with a space, and calls a huge timeout negative.
         text = " ".join(re.sub("\0[^']*", "", reply).split())
+        # The cluster adds its own limit to this error.
+        text = re.sub(r"(?<=\(proto-max-bulk-len\)) with .*?\)", "", text)
         reply = Refused(text.replace("timeout is out of range", "timeout is negative"))
     if name in (b"OBJECT", b"MEMORY") and isinstance(reply, bytes | int):
         # Encodings, reference counts, idle times and sizes describe the server's memory.
