@@ -164,7 +164,12 @@ async def _read_together(call: Call, coherence: Coherence, keys: Iterable[str]) 
     if node.machine.version < ORDERED_SINCE:
         return {}
     lines = {key: machine.line(key) for key in keys}
-    if any(line is None and machine.has(key) for key, line in lines.items()):
+    expired = [key for key, line in lines.items() if line is None and machine.has(key)]
+    if expired and machine.large is not None:
+        # The large commit may extend the life of these lines. A fill waits for its outcome.
+        if any(result["hit"] for result in (await _read_through_log(call, coherence, expired)).values()):
+            return await _read_together(call, coherence, keys)
+    elif expired:
         # A line has just expired. Its holders are not pending, because no entry has removed it yet.
         await barrier(call)
     elif not all(coherence.may_serve(key) or coherence.is_surely_absent(key) for key in lines):

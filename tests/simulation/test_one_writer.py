@@ -6,11 +6,11 @@ import time
 import aiohttp
 import pytest
 
-from mufakat_server.services.cache.replicated import large_commits
+from mufakat_server.services.cache.replicated import large_commits, uploads
 from mufakat_server.services.redis import staging
 from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Command
-from mufakat_server.services.redis.writes import effects
+from mufakat_server.services.redis.writes import effects, long_write
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
@@ -203,3 +203,30 @@ def test_a_leader_stops_during_a_script_of_its_own_client(world):
         return await (await connect(other))("INCR", "a")
 
     assert world.run(run()) == 1
+
+
+def test_a_read_of_several_keys_does_not_miss_a_key_that_a_script_keeps_alive(world):
+    """The first key is a local hit, and reaches its expiry while the second key is read through the log."""
+    leader, origin, third = roles(world)
+
+    async def run():
+        reader = await connect(third)
+        await (await connect(leader))("SET", "b", 2)
+        await reader("SET", "a", 1, "PX", 150)
+        script = await start_script(origin, "redis.call('persist', 'a')", 1)
+        world.network.link(third.host, leader.host).delay_us = (150_000, 150_000)
+        return await reader("MGET", "a", "b"), await script, await reader("GET", "a")
+
+    assert world.run(run()) == ([b"1", b"2"], None, b"1")
+
+
+def test_a_large_commit_runs_again_if_there_was_no_room_for_one_of_its_parts(world, monkeypatch):
+    elements = [b"%d" % number * (500 if number == 400 else 1) for number in range(800)]
+    monkeypatch.setattr(long_write, "PART_BYTES_MAX", 1_000)
+    monkeypatch.setattr(uploads, "UPLOADS_BYTES_MAX", 0)
+    world.loop.after(200_000, monkeypatch.setattr, uploads, "UPLOADS_BYTES_MAX", 1)
+
+    async def run():
+        return await (await connect(roles(world)[1])).together(("RPUSH", "l", *elements), ("LRANGE", "l", 0, -1))
+
+    assert world.run(run()) == [len(elements), elements]
