@@ -40,6 +40,9 @@ from mufakat_server.services.replicated.envelope import append_encoded, encode_c
 
 #: Maximum number of unapplied batches of one origin. Two keep the nodes busy; more would only make them smaller.
 BATCHES_MAX = 2
+#: For this many entries after a full cache has rejected a batch, the origins take turns with one batch at a time. A
+#: batch on top of a rejected one fails too, so producers that retry would otherwise starve the workers.
+SERIAL_ENTRIES = 32
 #: The requests of a larger batch become long writes.
 BATCH_BYTES_MAX = 7 << 20
 #: While requests wait, the log gets an entry at this interval. Their origins give up if the log stands still.
@@ -64,6 +67,7 @@ class Writer:
         self._reservations = Reservations(self._node)
         self._unapplied = Unapplied(self._store)
         self._origins: dict[tuple[str, str, bool], Origin] = {}
+        self._serial_until_index = 0
         self._blocked: list[Waiting] = []
         self._long: deque[Waiting] = deque()
         self._long_write: LongWrite | None = None
@@ -122,7 +126,8 @@ class Writer:
         if applied_index >= self._resume_index:
             if self._lost:
                 _requeue(self._lost)
-            for origin in self._origins.values():
+            is_serial = applied_index < self._serial_until_index
+            for origin in self._next_in_turn() if is_serial else self._origins.values():
                 if origin.ready and origin.batches < BATCHES_MAX:
                     self._run_batch(origin, now_ms, is_large_open)
             if self._reservations.contested or (self._node.proposals.gate and not is_large_open):
@@ -138,6 +143,14 @@ class Writer:
         elif self._store.large is not None and applied_index >= self._large_index:
             asker = self._store.large.progress.node
             self._large_index = append_encoded(self._node, encode_command(SettleLarge()), ONE_WRITER_SINCE, asker)
+
+    def _next_in_turn(self) -> list[Origin]:
+        """Returns the ready origin that has waited longest, unless a batch is not applied yet."""
+        for key, origin in () if self._unapplied.batches else self._origins.items():
+            if origin.ready:
+                self._origins[key] = self._origins.pop(key)
+                return [origin]
+        return []
 
     def _is_large_open(self) -> bool:
         is_unapplied = self._node.applier.applied_index < self._large_index
@@ -187,6 +200,8 @@ class Writer:
         if appended is None:
             return
         origin, batch = appended.origin, appended.batch
+        if answer["reason"] == "quota":
+            self._serial_until_index = index + SERIAL_ENTRIES
         if answer["reason"] == "quota" and batch.staged.commands == 1:
             batch.jobs[0].preset = _error_of(answer)
         elif answer["reason"] == "quota":

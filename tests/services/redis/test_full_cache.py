@@ -1,10 +1,15 @@
 """Tests what Redis clients see of a full cache: the policies, their locks, and the reserve for workers."""
 
+import asyncio
+
 import pytest
 
 from mufakat_server.services.cache.replicated.policies import POLICIES
 from mufakat_server.services.replicated.limits import SetLimits
-from tests.services.redis.tools import Refused
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.helpers import eventually
+from tests.monitoring import actions
+from tests.services.redis.tools import RedisClient, Refused
 
 
 async def configure(redis, client, policy, **limits):
@@ -132,3 +137,31 @@ async def test_stream_read_without_count_returns_as_many_entries_as_the_reserve_
     [(_, entries)] = await client("XREADGROUP", "GROUP", "g", "worker", "STREAMS", "stream", ">")
 
     assert 1 < len(entries) < 500
+
+
+@pytest.mark.nightly
+def test_producers_that_retry_do_not_starve_a_worker_of_another_node():
+    """Needs simulated nodes, because their leader has several batches in flight."""
+    rejected = []
+
+    async def produce(node, work):
+        client = RedisClient(*await asyncio.open_connection(world.nodes[node].host.address, actions.REDIS_PORT))
+        while len(rejected) < 300 and not work.done():
+            rejected.append(await client("RPUSH", "jobs", "x" * 5000))
+        client.writer.close()
+
+    async def take_jobs():
+        await eventually(lambda: len(rejected) >= 20)
+        rejected.clear()
+        return [await actions.redis(world, "n3", "RPOP", "jobs") for _ in range(5)]
+
+    async def race():
+        await actions.redis(world, "n1", "RPUSH", "jobs", "x" * 522_000, *"abcde")
+        work = asyncio.create_task(take_jobs())
+        await asyncio.gather(work, *(produce(node, work) for node in ("n1", "n2") * 4))
+
+    with mufakat_world(groups=("cache",), settings=actions.WITH_REDIS) as world:
+        actions.call(world, "/admin/limits", limits={"bytes_max": 1 << 20})
+        world.run(race())
+
+    assert {reply[:3] for reply in rejected} == {"OOM"} and len(rejected) < 40
