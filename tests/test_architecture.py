@@ -314,7 +314,9 @@ def test_services_propose_commands_through_one_function():
     encoding = {module for module in services if any(name.endswith(".encode_command") for name in names(module))}
 
     assert proposing == {"services.replicated.envelope"}
-    assert encoding == {"services.node.versions"}
+    # These modules need the size of a command. Its bytes still go through the envelope, which checks the version.
+    sized = {"services.cache.replicated.uploads", "services.redis.writes.writer", "services.redis.writes.long_write"}
+    assert encoding == {"services.node.versions", *sized}
 
 
 def test_third_party_imports_are_declared_in_pyproject():

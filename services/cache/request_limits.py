@@ -14,6 +14,7 @@ from mufakat_server.services.node.context import NodeContext
 LARGE_REQUESTS_SINCE = 9
 #: The limits in older log versions that have no setting.
 _OLD_LIMITS = {"script_ms": 1_000, "patterns": 100}
+_OLD_DATA_BYTES = 32 << 20
 #: JSON is parsed without a pause, so a body is smaller than a Redis command. This fits 32 MiB as base64. The limit
 #: grows in proportion if values may be larger.
 JSON_BODY_BYTES_MAX = 48 << 20
@@ -23,7 +24,6 @@ class RequestLimits(Struct, frozen=True):
     """Each number `x` comes from the setting `cache_x_max`."""
 
     key_bytes: int
-    #: Applies to a value, an element of a collection, and a published message.
     value_bytes: int
     #: Keys or elements of one command, transaction or script.
     items: int
@@ -34,6 +34,19 @@ class RequestLimits(Struct, frozen=True):
     patterns: int
     #: For each of the fields above, how to raise it.
     remedies: dict[str, str]
+    #: The general settings limit neither elements nor the data that a command reads. These minimums keep it so.
+    element_bytes_min: int = 0
+    data_bytes_min: int = 0
+
+    @property
+    def element_bytes(self) -> int:
+        """The largest element of a collection, or published message."""
+        return max(self.value_bytes, self.element_bytes_min)
+
+    @property
+    def data_bytes(self) -> int:
+        """The bytes that one command, transaction or script may read, write or return."""
+        return max(self.command_bytes, self.data_bytes_min)
 
     def exceeded(self, field: str, what: str) -> str:
         """Returns the text of an error. `what` describes the request, as in "the key has 20000 bytes"."""
@@ -66,7 +79,7 @@ def body_too_large(settings: Settings) -> ApiError:
 
 def _build(settings: Settings, *, is_old: bool) -> RequestLimits:
     values, remedies = {}, {}
-    for field in RequestLimits.__struct_fields__[:-1]:
+    for field in ("key_bytes", "value_bytes", "items", "command_bytes", "script_ms", "patterns"):
         name = f"cache_{field}_max"
         value, remedy = getattr(settings, name), f"raise MUFAKAT_{name.upper()}"
         fallback = CACHE_FALLBACKS.get(name)
@@ -78,4 +91,8 @@ def _build(settings: Settings, *, is_old: bool) -> RequestLimits:
         elif fallback and old_value == value:
             remedy += f", or MUFAKAT_{fallback.upper()} if only that is set"
         values[field], remedies[field] = value, remedy
+    if values["value_bytes"] == settings.value_bytes_max:
+        values["element_bytes_min"] = settings.body_bytes_max
+    if values["command_bytes"] == settings.body_bytes_max:
+        values["data_bytes_min"] = _OLD_DATA_BYTES
     return RequestLimits(**values, remedies=remedies)

@@ -57,7 +57,7 @@ class ReplyRoom:
         self._count += 1
         self._bytes += size + ELEMENT_BYTES
         # Leave half of the bytes for the other commands of a transaction or script.
-        if self._count > 1 and (self._count > limits.items or self._bytes > limits.command_bytes // 2):
+        if self._count > 1 and (self._count > limits.items or self._bytes > limits.data_bytes // 2):
             return False
         self._staged.spend_bytes(size + ELEMENT_BYTES)
         return True
@@ -252,7 +252,8 @@ def accept(staged: StagedChanges, strings: Sequence[bytes], per_element: int = 1
     """Checks the strings that a client wants to store against the request limits. Returns their total length."""
     count_elements(staged, len(strings) // per_element)
     size, limits = sum(map(len, paced(staged, strings))), staged.limits
-    if size > limits.value_bytes and (longest := max(map(len, paced(staged, strings)))) > limits.value_bytes:
+    bytes_max = limits.element_bytes
+    if size > bytes_max and (longest := max(map(len, paced(staged, strings)))) > bytes_max:
         raise RedisError(f"ERR {limits.exceeded('value_bytes', f'an element has {longest} bytes')}")
     staged.spend_bytes(size)
     return size

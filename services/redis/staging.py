@@ -100,7 +100,8 @@ class StagedChanges:
         #: Unix time.
         self.wall_ms = context.environment.wall_ms()
         self.limits = limits_of(context)
-        self.value_bytes_max = self.limits.value_bytes
+        # Bytes may be read and then written, and base64 makes stored bytes a third longer.
+        self._bytes_max = 3 * self.limits.data_bytes
         self.interpreter = interpreter
         self._find_script = find_script
         self._is_upgraded, self._is_partial = is_upgraded, is_partial
@@ -238,8 +239,7 @@ class StagedChanges:
     def spend_bytes(self, count: int) -> None:
         """Works like `spend`, and raises `TooMuchWork` if there are too many bytes in total."""
         self._bytes += count
-        # Bytes may be read and then written, and base64 makes stored bytes a third longer.
-        if self._bytes > 3 * self.limits.command_bytes:
+        if self._bytes > self._bytes_max:
             raise self._too_much("command_bytes", "bytes")
         self.spend(count // BYTES_PER_STEP)
 
@@ -446,9 +446,9 @@ class StagedChanges:
             raise NotUpgraded
 
     def _json_of(self, value: bytes) -> bytes:
-        if len(value) > self.value_bytes_max:
+        if len(value) > self.limits.value_bytes:
             raise RedisError("ERR " + self.limits.exceeded("value_bytes", f"the value has {len(value)} bytes"))
-        return to_json(value, self.value_bytes_max)
+        return to_json(value, self.limits.value_bytes)
 
     def _draft(self, name: str, value: Collection) -> Draft:
         """Returns the draft for `value`, which is the key's current collection or empty."""

@@ -54,6 +54,7 @@ async def test_each_protocol_records_its_administrative_operations(site):
 async def test_refusals_and_scripts_are_recorded_once_and_cannot_flood_the_file(site):
     """Only this test uses `node2`, so no earlier refusal suppresses a line."""
     redis, admin = await site.redis(LIMITED), await site.redis(ADMIN)
+    before = len(site.audit_lines_of_all())
 
     for _ in range(20):
         await site.http(User("public"), "queue.delete", {"queue": "a"})
@@ -63,7 +64,7 @@ async def test_refusals_and_scripts_are_recorded_once_and_cannot_flood_the_file(
         await redis.together(("flushall",), ("eval", "return redis.call('flushdb')", 0))
         await admin("eval", "return redis.call('swapdb', 8, 9)", 0)
 
-    assert summary(site.audit_lines()) == [
+    assert summary(site.audit_lines_of_all()[before:]) == [
         ("client", "http", "queue.delete", "forbidden"),
         ("client", "stream", "queue.purge", "forbidden"),
         ("client", "sqs", "DeleteQueue", "forbidden"),
@@ -74,7 +75,7 @@ async def test_refusals_and_scripts_are_recorded_once_and_cannot_flood_the_file(
 
 
 async def test_client_may_flush_and_each_flush_is_recorded(site):
-    before, redis = len(site.audit_lines()), await site.redis(CLIENT)
+    before, redis = len(site.audit_lines_of_all()), await site.redis(CLIENT)
     script = ("eval", "return redis.call('flushdb')", 0)
     ways = {10: [("flushdb",)], 11: [("multi",), ("flushdb",), ("exec",)], 12: [script], 13: [("flushall",)]}
 
@@ -82,7 +83,7 @@ async def test_client_may_flush_and_each_flush_is_recorded(site):
         replies = await redis.together(("select", database), ("set", "a", 1), *commands, ("exists", "a"))
         assert (replies[1], replies[-1]) == ("OK", 0)
 
-    lines = site.audit_lines()[before:]
+    lines = site.audit_lines_of_all()[before:]
     assert [(line["token"], line["operation"], line["request"]["database"], line["result"]) for line in lines] == [
         ("client", "FLUSHDB", 10, "ok"),
         ("client", "FLUSHDB", 11, "ok"),

@@ -140,8 +140,13 @@ class Site:
     def queue_url(self, name):
         return f"{self.url}/000000000000/{name}"
 
-    def audit_lines(self):
-        log = self._cluster.data_dir(self._node).with_name("node.log.audit")
+    def audit_lines_of_all(self):
+        """A script is recorded at the leader, which runs it."""
+        lines = [line for node in ("node1", "node2", "node3") for line in self.audit_lines(node)]
+        return sorted(lines, key=lambda line: line["timestamp"])
+
+    def audit_lines(self, node=None):
+        log = self._cluster.data_dir(node or self._node).with_name("node.log.audit")
         return [json.loads(line) for line in log.read_text().splitlines()]
 
 

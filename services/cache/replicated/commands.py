@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from mufakat_server.services.cache.replicated.collection import Splice
 from mufakat_server.services.cache.replicated.subscriptions import Subscription
+from mufakat_server.services.replicated.envelope import Command, unpack_command
 
 #: Maximum number of keys in one `FillMany`, `PutMany` or `Commit`.
 KEYS_MAX = 1000
@@ -327,3 +328,16 @@ class SetClocks(Struct, frozen=True):
     SINCE: ClassVar[int] = 9
     outage_ms: int
     offsets: tuple[tuple[str, str, int, int], ...]
+
+
+COMMANDS: tuple[type[Command], ...] = (
+    Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
+    SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction,
+)  # fmt: skip
+_BY_OP = {command.OP: command for command in COMMANDS}
+
+
+def decode(data: bytes) -> Any:
+    """Returns the command in a log entry, or None if it is not a command of the cache itself."""
+    op, values, _, _ = unpack_command(data)
+    return _BY_OP[op](*values) if op in _BY_OP else None

@@ -12,6 +12,7 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.commands import (
+    COMMANDS,
     Barrier,
     BeginLarge,
     Commit,
@@ -32,6 +33,7 @@ from mufakat_server.services.cache.replicated.commands import (
     SetSubscriptions,
     SettleLarge,
     StagePart,
+    decode,
 )
 from mufakat_server.services.cache.replicated.committing import ELEMENTS_PER_WORK, mismatch, version_of
 from mufakat_server.services.cache.replicated.directory import I, M
@@ -47,7 +49,7 @@ from mufakat_server.services.cache.replicated.policies import (
 )
 from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.subscriptions import SUBSCRIPTIONS_TOPIC
-from mufakat_server.services.replicated.envelope import Command, unpack_command
+from mufakat_server.services.replicated.envelope import Command
 
 #: Range of the integers that `Incr` supports.
 INTEGER_MIN = -(2**63)
@@ -62,10 +64,7 @@ _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 
 
 class CacheMachine(LargeCommitStore):
-    COMMANDS: tuple[type[Command], ...] = (
-        Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
-        SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction,
-    )  # fmt: skip
+    COMMANDS: tuple[type[Command], ...] = COMMANDS
 
     def __init__(self, **limits: int) -> None:
         super().__init__(**limits)
@@ -297,15 +296,6 @@ class CacheMachine(LargeCommitStore):
         if self.lease_token(key) == token:
             self._end_lease(context, key)
         return False
-
-
-_BY_OP = {command.OP: command for command in CacheMachine.COMMANDS}
-
-
-def decode(data: bytes) -> Any:
-    """Returns the command in a log entry, or None if it is not a command of the cache itself."""
-    op, values, _, _ = unpack_command(data)
-    return _BY_OP[op](*values) if op in _BY_OP else None
 
 
 def _count_keys(command: Any) -> int:

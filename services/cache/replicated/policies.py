@@ -28,6 +28,8 @@ CLAIMED_BYTES_MAX = 1024
 
 class Policy(NamedTuple):
     name: str
+    #: A short description for `INFO`.
+    evicts: str
     #: The categories to evict. A tier is one LRU order, and is used only if the tiers before it have no line left.
     tiers: tuple[tuple[int, ...], ...]
     #: For each category, whether it is in no tier.
@@ -40,23 +42,23 @@ class Policy(NamedTuple):
         return limit * (self.unprotected_divisor - 1) // self.unprotected_divisor
 
 
-def _policy(name: str, unprotected_divisor: int, *tiers: tuple[int, ...]) -> Policy:
+def _policy(name: str, evicts: str, unprotected_divisor: int, *tiers: tuple[int, ...]) -> Policy:
     protects = tuple(all(category not in tier for tier in tiers) for category in CATEGORIES)
-    return Policy(name, tiers, protects, unprotected_divisor)
+    return Policy(name, evicts, tiers, protects, unprotected_divisor)
 
 
 #: The reserve is `lines_max` and `bytes_max` divided by this number (see `admission`).
 RESERVE_DIVISOR = 8
 
 #: Symfony's cache with tags works only if the name is `noeviction` or starts with `volatile-`.
-DEFAULT_POLICY = _policy("volatile-first", 2, (PLAIN, EXPIRING), PERMANENT_CATEGORIES)
+DEFAULT_POLICY = _policy("volatile-first", "plain strings", 2, (PLAIN, EXPIRING), PERMANENT_CATEGORIES)
 POLICIES = {
     each.name: each
     for each in (
         DEFAULT_POLICY,
-        _policy("noeviction", RESERVE_DIVISOR),
-        _policy("volatile-lru", RESERVE_DIVISOR, (EXPIRING, PINNED_EXPIRING)),
-        _policy("allkeys-lru", RESERVE_DIVISOR, tuple(range(LOCK))),
+        _policy("noeviction", "nothing", RESERVE_DIVISOR),
+        _policy("volatile-lru", "keys with an expiry except locks", RESERVE_DIVISOR, (EXPIRING, PINNED_EXPIRING)),
+        _policy("allkeys-lru", "all keys except locks", RESERVE_DIVISOR, tuple(range(LOCK))),
     )
 }
 

@@ -270,6 +270,7 @@ def info(session: Session, arguments: Arguments) -> Any:
             "used_memory": found.bytes,
             "maxmemory": store.limits.in_force["bytes_max"],
             "maxmemory_policy": store.policy.name,
+            "mufakat_evicts": store.policy.evicts,
         },
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {"evicted_keys": found.evicted, "expired_keys": found.expired},

@@ -93,7 +93,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     limits = limits_of(staged.context)
     check_name(channel, limits)
     # A message that fits into an ordinary request body is allowed even if values must be smaller.
-    if len(payload) > max(limits.value_bytes, staged.context.settings.body_bytes_max):
+    if len(payload) > limits.element_bytes:
         raise RedisError(f"ERR {limits.exceeded('value_bytes', f'the message has {len(payload)} bytes')}")
     if channel in SENTINEL_CHANNELS:
         raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it")

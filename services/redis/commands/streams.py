@@ -105,7 +105,7 @@ def xadd(staged: StagedChanges, arguments: Arguments) -> Any:
     if number <= state.last_id:
         raise RedisError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
     # An entry is stored as one element. It may be as large as a hash field with its value.
-    if (size := accept(staged, fields, per_element=2)) > 2 * staged.limits.value_bytes:
+    if (size := accept(staged, fields, per_element=2)) > 2 * staged.limits.element_bytes:
         what = f"the entry has {size} bytes, which is more than twice the limit of a value"
         raise RedisError(f"ERR {staged.limits.exceeded('value_bytes', what)}")
     stream.save(State(number, state.deleted_id, state.added + 1), fields)

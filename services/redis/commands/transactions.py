@@ -118,7 +118,7 @@ async def watch(session: Session, arguments: Arguments) -> Any:
             session.call.check_key(key)
         names = {name_of(key, limits.key_bytes, session.database): None for key in keys}
         new = [name for name in names if name not in watched.versions]
-        if watched.size + sum(map(len, new)) > limits.command_bytes:
+        if watched.size + sum(map(len, new)) > limits.data_bytes:
             raise RedisError(f"ERR {limits.exceeded('command_bytes', 'the watched keys have too many bytes')}")
         for name, row in (await read_rows(session.call, new)).items():
             context.parts[Watches].add(watched, name, 0 if row is None else row.version)

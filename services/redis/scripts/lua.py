@@ -126,7 +126,7 @@ class Interpreter:
             what = "the scripts of this transaction take too long in total (milliseconds of processor time)"
             raise ScriptRejected("ERR " + limits.exceeded("script_ms", what))
         string_bytes = _string_bytes_max(limits)
-        sizes = string_bytes, STRINGS_IN_MEMORY * string_bytes, limits.command_bytes
+        sizes = string_bytes, STRINGS_IN_MEMORY * string_bytes, limits.data_bytes
         self._memory_max = self._start().get_memory_used(total=True) + STRINGS_IN_MEMORY * string_bytes
         self._stage, self._pieces = staged, encode_in_pieces(inputs, 2)
         self._given_s, self._end_s = left_s, None

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.databases import key_in
-from mufakat_server.services.cache.replicated.commands import Invalidate, Joined
-from mufakat_server.services.cache.replicated.machine import CacheMachine, decode
+from mufakat_server.services.cache.replicated.commands import Invalidate, Joined, decode
+from mufakat_server.services.cache.replicated.large_commits import LargeCommitStore
 from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.staged_change import Listing
@@ -22,7 +22,7 @@ LISTINGS_MAX = 64
 class Reservations:
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._store: CacheMachine = node.machine.inner
+        self._store: LargeCommitStore = node.machine.inner
         #: The keys and tags of the batches that run again.
         self.contested: set[str] = set()
         #: The keys of the commands that the gate holds. Later commands on these keys must not overtake them.

@@ -67,6 +67,6 @@ def test_evicted_removal_makes_every_absence_uncertain(node, monkeypatch):
     early = node.coherence.is_surely_absent("a"), node.coherence.is_surely_absent("never there")
     node.log.time_ms += 1
 
-    assert kept == ["b", "c", "d"]
+    assert kept == [*map(hash, "bcd")]
     assert early == (False, False)
     assert [node.coherence.is_surely_absent(key) for key in ("a", "never there", "d")] == [True, True, False]

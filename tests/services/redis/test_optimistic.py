@@ -77,3 +77,11 @@ async def test_long_commands_and_listings_work(client, neighbour):
 
     assert await asyncio.gather(client("EVAL", fill, 0), neighbour("INCR", "a")) == [1111, 1]
     assert await client.together(("DBSIZE",), ("FLUSHDB",), ("DBSIZE",)) == [3001, "OK", 0]
+
+
+async def test_the_general_limits_bound_neither_an_element_nor_what_a_script_returns(client):
+    for _ in range(5):
+        await client("RPUSH", "l", "x" * 1_200_000)
+
+    assert [*map(len, await client("EVAL", "return redis.call('lrange', 'l', 0, -1)", 0))] == [1_200_000] * 5
+    assert b"mufakat_evicts:plain strings" in await client("INFO", "memory")

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from mufakat_server.services.redis import long_runs
-from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.scripts import lua
+from mufakat_server.services.redis.views import Views
 from tests.services.redis.script_tools import set_limits
 from tests.services.redis.tools import Refused
 
@@ -133,8 +133,9 @@ async def test_a_script_is_bounded(client):
 
 def set_stopwatch(redis, stopwatch_s):
     """Replaces the cheap clock of both Lua interpreters of `node1`."""
-    batches = redis.cluster.hosts["node1"].parts[Batches]
-    batches._interpreter._stopwatch_s = batches._long_interpreter._stopwatch_s = stopwatch_s
+    views = redis.cluster.hosts["node1"].parts[Views]
+    views.new_interpreter = lambda: lua.Interpreter(1, stopwatch_s)
+    views._interpreter = views.new_interpreter()
 
 
 async def test_the_clock_is_read_between_expensive_operations(redis, client, monkeypatch):
