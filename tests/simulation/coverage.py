@@ -13,6 +13,7 @@ FAULTS: tuple[str, ...] = (
     "fault: bytes lost and sent again",
     "fault: disk full",
     "fault: disk hangs",
+    "fault: frame lost",
     "fault: host sleeps",
     "fault: slow disk",
     "fault: sync failed",

@@ -7,11 +7,14 @@ possible now. A fault chooses its target nodes when it starts and records them i
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 from mufakat_server.services.lock.local.waiting import LockWaits
+from mufakat_server.services.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Host, Link
 from mufakat_server.services.simulation.node import Node
 from tests.simulation.plan import LEASES_MS, Plan
@@ -34,6 +37,19 @@ def waits_at(node: Node) -> int:
     """Returns the number of requests that wait for locks at the node."""
     waits = node.context.parts.get(LockWaits) if node.context is not None else None
     return len(waits._waits) if waits is not None else 0
+
+
+def frames_lost(run: Run) -> AbstractContextManager[object]:
+    """Within this context, followers lose the share `Plan.lost_frames` of their frames to the leader."""
+    random, send = Random(f"frames {run.plan.seed}"), Forwarder._send_frame
+
+    def send_or_lose(forwarder: Forwarder, leader: str, frame: bytes) -> bool:
+        if run.phase == "faults" and random.random() < run.plan.lost_frames:
+            run.world.count("fault: frame lost")
+            return True
+        return send(forwarder, leader, frame)
+
+    return patch.object(Forwarder, "_send_frame", send_or_lose)
 
 
 class Faults:

@@ -101,6 +101,7 @@ SIZES = {
     "redis.writes.messages.SECTION_BYTES": (60, 200, None),
     "redis.writes.link.FRAME_BYTES": (80, None),
     "redis.writes.link.WINDOW_BYTES": (600, None),
+    "redis.writes.link.PROBE_MS": (10, None),
     "cache.replicated.large_commits.SETTLED_PER_ENTRY_MAX": (1, 1, 2),
     "cache.replicated.uploads.PIECE_BYTES": (100,),
     "cache.replicated.kept_replies.REPLIES_BYTES_MAX": (60, None, None),
@@ -207,6 +208,8 @@ class Plan(SimpleNamespace):
         self.sizes: dict[str, int] = {}
         #: True if a snapshot of the cache waits for a decided large commit. That state is too short to hit by chance.
         self.aims_snapshots = False
+        #: Share of the forwarded Redis frames that are lost in the fault phase. Broken connections lose too few.
+        self.lost_frames = 0.0
         if "cache" not in self.groups or random.random() >= LARGE_SHARE:
             return
         self.sizes = {name: size for name, choices in SIZES.items() if (size := random.choice(choices))}
@@ -218,6 +221,7 @@ class Plan(SimpleNamespace):
         if random.random() < 0.7:
             self.settings |= SMALL_SNAPSHOTS
             self.aims_snapshots = bool(self.transaction_clients) and random.random() < 0.5
+        self.lost_frames = random.choice((0.0, 0.1))
 
     def _draw_host(self, seed: int) -> None:
         """Draws the load, the sleep and the clock jumps of the host, and whether the timeouts adapt."""

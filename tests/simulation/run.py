@@ -32,6 +32,7 @@ from tests.simulation.cache_history import Record as CacheRecord
 from tests.simulation.cache_scenarios import TRIALS as CACHE_TRIALS
 from tests.simulation.client import Client
 from tests.simulation.collection_clients import CollectionClient, CollectionProbe, CollectionRecord, check_collections
+from tests.simulation.faults import frames_lost
 from tests.simulation.large_commits import large_commits_counted
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
@@ -370,7 +371,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     try:
         with (
             captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
-            replicas_checked(run), large_commits_counted(world),
+            replicas_checked(run), large_commits_counted(world), frames_lost(run),
         ):  # fmt: skip
             run.run()
     except WorldFailed as error:

@@ -96,7 +96,7 @@ def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
 
 
 def test_every_planted_bug_matches_the_source():
-    assert len(load_bugs()) >= 212
+    assert len(load_bugs()) >= 222
     for bug in load_bugs().values():
         with planted(bug):
             pass

@@ -21,6 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from tests.services.redis.tools import RedisClient as RedisWire
 from tests.simulation.client import RETRY_S, Client, NotDone, Unknown
 from tests.simulation.redis_clients import RedisCacheClient
@@ -165,6 +166,10 @@ class TransactionClient(RedisCacheClient):
                 senders[key] = transaction
             else:
                 steps.append(Append(key, self.new_value()))
+        if self.run.plan.sizes and self.random.random() < 0.2:
+            # A large commit settles its last keys first.
+            steps += [Append(TEXT + self.new_key(), self.new_value()) for _ in range(4)]
+            self._spawn(self._read_once_stored, steps[-1].key)
         transaction.steps = [step for step in steps if isinstance(step, Append)]
         last = []
         if self.random.random() < 0.4:
@@ -221,6 +226,17 @@ class TransactionClient(RedisCacheClient):
             await asyncio.sleep(self.random.random() * pause_s)
             if transaction.ended_us is None and not transaction.is_aborted:
                 await self._observe(node, how, [key, self.random.choice(self._record.keys)])
+
+    async def _read_once_stored(self, key: str) -> None:
+        """Reads a new key as soon as the leader stores it, while the rest of its commit may be unsettled."""
+        if leader := self.world.leader("cache"):
+            node, stored = leader.context.nodes["cache"], asyncio.Event()
+            unsubscribe = node.subscribe(TRANSITION_TOPIC, lambda _: node.machine.inner.line(key) and stored.set())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await stored.wait()
+            unsubscribe()
+            await self._observe(leader.name, "GET", [key])
 
     def _read_everywhere(self, keys: list[str]) -> None:
         """Reads one key at each node. Prefers those `keys` that are in use, because nodes hold them."""
