@@ -22,6 +22,7 @@ from typing import Any
 
 from mufakat_server.raft.storage import DiskFull, StorageError
 from mufakat_server.services.lock.local.waiting import LockWaits
+from mufakat_server.services.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs, virtual_keepalive
@@ -341,11 +342,15 @@ class Run:
         return True
 
     def _all_quiet(self) -> bool:
-        """Returns True if no node has a pending proposal, read or lock wait. All clients have finished by now."""
+        """Returns True if no node has a pending request or large commit. All clients have finished by now."""
         for node in self.world.nodes.values():
             here = node.context
             for replica in here.nodes.values() if here else ():
                 if len(replica.proposals) or replica.proposals.memory_bytes or len(replica.reads):
+                    return False
+            if here and Forwarder in here.parts:
+                forwarder, cache = here.parts[Forwarder], here.nodes["cache"]
+                if forwarder._queued or forwarder._unanswered() or cache.machine.inner.large or cache.proposals.gate:
                     return False
             if here and LockWaits in here.parts:
                 waits = here.parts[LockWaits]
