@@ -22,8 +22,8 @@ def test_the_limits_rise_with_the_log_version():
 
     context.nodes["cache"].machine.version = 9
 
-    assert (256, 1 << 20, 1_000_000, 1_310_720, 1_000, 100) == astuple(before)[:-1]
-    assert (16 << 10, 32 << 20, 1_000_000, 256 << 20, 60_000, 20_000) == astuple(limits_of(context))[:-1]
+    assert (256, 1 << 20, 1_000_000, 1_310_720, 1_000, 100) == astuple(before)[:6]
+    assert (16 << 10, 32 << 20, 1_000_000, 256 << 20, 60_000, 20_000) == astuple(limits_of(context))[:6]
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,7 @@ async def test_redis_py_recognizes_the_errors_of_tokens(redis):
     ],
 )
 async def test_redis_py_recognizes_the_errors_of_a_node(redis, reason, expected):
-    redis.cluster.log.broken = refused(reason, "It is a test.")
+    redis.cluster.replica().closed = refused(reason, "It is a test.")
     assert type(await error_of(redis, "SET k v")) is expected
 
 
