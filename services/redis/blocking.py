@@ -16,6 +16,7 @@ from mufakat_server.services.cache.layouts import SORTED_SET
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.expiries import LONGEST_MS
+from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
 from mufakat_server.services.redis.numbers import double
 from mufakat_server.services.redis.replies import NO_ARRAY, RedisError
 from mufakat_server.services.redis.session import Session
@@ -71,9 +72,11 @@ async def _describe(describe: Describe, session: Session, arguments: Arguments) 
 
     try:
         return describe(view(is_current=False), arguments)
-    except RowNotRead:
+    except (RowNotRead, NeedsLongRun):
         await session.call.linearizable()
-        return describe(view(is_current=True), arguments)
+    staged = view(is_current=True)
+    staged.long_run = LongRun()
+    return await staged.long_run.run(partial(describe, staged, arguments))
 
 
 async def _block(describe: Describe, command: Command, session: Session, arguments: Arguments) -> Any:

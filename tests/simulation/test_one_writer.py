@@ -7,6 +7,7 @@ import aiohttp
 import pytest
 
 from mufakat_server.services.cache.replicated import large_commits, uploads
+from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.redis import staging
 from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Command
@@ -230,3 +231,71 @@ def test_a_large_commit_runs_again_if_there_was_no_room_for_one_of_its_parts(wor
         return await (await connect(roles(world)[1])).together(("RPUSH", "l", *elements), ("LRANGE", "l", 0, -1))
 
     assert world.run(run()) == [len(elements), elements]
+
+
+def test_a_script_that_lists_an_invalid_pattern_does_not_disturb_other_writes(world):
+    _, origin, third = roles(world)
+
+    async def run():
+        listing = "local reply = redis.pcall('keys', string.rep('?', 2000))"
+        script = await start_script(origin, listing, 0.5, "return reply")
+        assert await (await connect(third))("SET", "a", 1) == "OK"
+        return await script
+
+    assert world.run(run()).startswith("ERR a pattern can have at most")
+
+
+def test_a_client_can_wait_for_new_entries_of_many_streams(world):
+    async def run():
+        client = await connect(roles(world)[1])
+        return await client("XREAD", "BLOCK", 10, "STREAMS", *KEYS, *["$"] * len(KEYS))
+
+    assert world.run(run()) is None
+
+
+def test_a_pipeline_of_many_short_words_needs_few_entries(world, monkeypatch):
+    leader, origin, _ = roles(world)
+    monkeypatch.setattr(staging, "SLICE_STEPS", 100_000)
+    log = leader.context.nodes["cache"].core.log
+    before = log.last_index
+
+    async def run():
+        return await (await connect(origin)).together(*[("RPUSH", "l", *["x"] * 100)] * 300)
+
+    assert world.run(run())[-1] == 30_000
+    assert log.last_index - before < 20
+
+
+def test_a_large_commit_reports_exactly_the_keys_that_expired_before_it(world):
+    leader, origin, _ = roles(world)
+    transitions = []
+    leader.context.nodes["cache"].subscribe(TRANSITION_TOPIC, transitions.extend)
+
+    async def run():
+        client = await connect(origin)
+        await client.together(*[("SET", key, 1, "PX", 200) for key in KEYS], ("SET", "old", 1, "PX", 1))
+        await asyncio.sleep(0.002)
+        assert store_of(leader).has("old")
+        script = "for _, key in ipairs(KEYS) do redis.call('set', key, 2) end redis.call('nap', 2)"
+        other, reply = await connect(leader), asyncio.create_task(client("EVAL", script, len(KEYS) + 1, *KEYS, "old"))
+        await asyncio.sleep(2)
+        await until(lambda: store_of(leader).unsettled)
+        await asyncio.gather(other("SET", "sweeps", 1), reply)
+
+    world.run(run())
+    assert [each.key for each in transitions if each.cause == "expire"] == ["old"]
+
+
+def test_a_command_whose_effects_cannot_be_encoded_fails_alone(world, monkeypatch):
+    """Otherwise it would end each leader in turn, because its origin sends it again."""
+
+    def faulty(staged, arguments):
+        staged.set(b"a", b"1", 1 << 70)
+
+    monkeypatch.setitem(COMMANDS, b"FAULTY", Command("faulty", 1, "client", NO_KEYS, faulty))
+
+    async def run():
+        return await (await connect(roles(world)[1])).together(("INCR", "a"), ("FAULTY",), ("INCR", "a"))
+
+    first, error, second = world.run(run())
+    assert (first, "internal error" in error, second) == (1, True, 2)

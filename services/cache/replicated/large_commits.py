@@ -84,7 +84,8 @@ class LargeCommitStore(CommitStore):
             large.names[key] = None
             if line is not None and line.tags:
                 large.tags.update(dict.fromkeys(map(tag_name, line.tags)))
-        rows = {key: find(key) for key, *_ in command.changes}
+        # `_live` removes a line that was already dead for the command, and reports its expiry.
+        rows = {key: find(key) or self._live(context, key) for key, *_ in command.changes}
         edited = {}
         for edit in command.edits:
             key, _, base, _ = edit

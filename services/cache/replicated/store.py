@@ -194,6 +194,9 @@ class LineStore:
                 self._late_locks.add((line.expires_at, key))
                 self._steps_left -= 1
                 context.work += 1
+            elif isinstance(self.unsettled.get(key), Written):
+                # The large commit has replaced this line in time, so clients must not be told that it has expired.
+                self._drop(context, line, "move")
             else:
                 self._drop_dead(context, line)
 

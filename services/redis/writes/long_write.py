@@ -16,6 +16,7 @@ from mufakat_server.services.cache.replicated.commands import BeginLarge, Decide
 from mufakat_server.services.cache.replicated.uploads import in_pieces
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.long_runs import Abandoned, LongRun
+from mufakat_server.services.redis.patterns import check_pattern
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staged_change import Listing
 from mufakat_server.services.redis.views import Views
@@ -98,6 +99,8 @@ class LongWrite:
             self._reserve(tag)
 
     def _reserve_listing(self, listing: Listing) -> None:
+        # The writes of other clients are matched against this pattern, which must not fail them.
+        check_pattern(listing.pattern)
         listings = self._reservations.listings
         if listing not in listings and len(listings) <= LISTINGS_MAX:
             listings.add(listing)

@@ -171,14 +171,9 @@ class Writer:
         time_ms = self._node.core.cluster_time_ms(now_ms)
         staged = self._views.open(partial(self._unapplied.line, time_ms), time_ms)
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
-        batch = Batch(staged, 1 if origin.singles or origin.is_large else COMMANDS_MAX)
-        while origin.ready and batch.takes(origin.ready[0]):
-            job = origin.ready.popleft()
-            verdict = batch.add(job, self._reservations.blocks if is_large_open else None)
-            if verdict is not Verdict.RAN:
-                (self._blocked if verdict is Verdict.BLOCKED else self._long).append((origin, job))
-        data = encode_command(commit_of(batch, origin.node, origin.boot, origin.seen_index))
-        if len(data) > BATCH_BYTES_MAX:
+        batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
+        data = self._fill(batch, origin, is_large_open)
+        if data is None or len(data) > BATCH_BYTES_MAX:
             self._long += [(origin, job) for job in batch.jobs]
         elif batch.jobs:
             try:
@@ -191,6 +186,22 @@ class Writer:
             origin.singles = max(0, origin.singles - 1)
         if origin.ready and origin.batches < BATCHES_MAX:
             self._node.wake()
+
+    def _fill(self, batch: Batch, origin: Origin, is_large_open: bool) -> bytes | None:
+        """Runs ready requests and returns their log entry. Returns None after a bug, which must not end the leader:
+        the origin would send the same request to the next one. As long writes, only the faulty commands fail."""
+        try:
+            while origin.ready and batch.takes(origin.ready[0]) and not (origin.is_large and batch.jobs):
+                job, verdict = origin.ready.popleft(), Verdict.LONG
+                try:
+                    verdict = batch.add(job, self._reservations.blocks if is_large_open else None)
+                finally:
+                    if verdict is not Verdict.RAN:
+                        (self._blocked if verdict is Verdict.BLOCKED else self._long).append((origin, job))
+            return encode_command(commit_of(batch, origin.node, origin.boot, origin.seen_index))
+        except Exception as error:
+            log.error("a command failed", repr(type(error)), exc_info=error)
+            return None
 
     def on_failed(self, index: int, answer: dict[str, Any]) -> None:
         """Handles an entry that has just been applied without an effect."""
