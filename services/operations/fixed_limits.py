@@ -144,6 +144,10 @@ _CACHE = (
         "Unread changes of one watcher. A slower watcher gets a `gap` event.",
     ),
     FixedLimit(
+        "node_watch_characters_max", changes.KEY_CHARACTERS_MAX, "evicts",
+        "Total length of the keys in the watch history, and in the unread changes of one watcher.",
+    ),
+    FixedLimit(
         "node_removals_max", coherence.REMOVED_MAX, "evicts",
         "Removals that other nodes may not have seen yet. With more, a read of a missing key takes longer.",
     ),

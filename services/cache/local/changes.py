@@ -14,6 +14,7 @@ resume at another node.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from operator import attrgetter
 from typing import Literal
 
 from msgspec import Struct
@@ -33,6 +34,8 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 HISTORY_MAX = 10_000
 #: Maximum number of unread changes per watcher.
 BUFFER_MAX = 10_000
+#: Maximum total length of the keys in the history, and in each watcher's buffer. Only keys over 4 KiB can reach it.
+KEY_CHARACTERS_MAX = 48 << 20
 #: Maximum number of watched changes that have not been distributed to their watchers yet.
 UNDELIVERED_MAX = 100_000
 #: Maximum deliveries (one change to one watcher) before yielding to the event loop. This takes 1 to 2 ms.
@@ -50,6 +53,8 @@ Position = tuple[int, int]
 LAST_NUMBER = 2**63 - 1
 
 GapReason = Literal["slow", "history", "snapshot", "future"]
+
+_KEY_OF = attrgetter("key")
 
 
 class Change(Struct, frozen=True, gc=False):
@@ -77,17 +82,19 @@ class Watcher:
         #: The error that ended the watch.
         self.ended: RaftError | None = None
         self._waiting: deque[Change] = deque()
+        self._characters = 0
         self._gap: Gap | None = None
         self._news: asyncio.Future[None] | None = None
 
     def begin(self, after: Position) -> None:
         self.after = self.offered = after
         self._waiting.clear()
+        self._characters = 0
         self._gap = None
 
     @property
     def is_full(self) -> bool:
-        return len(self._waiting) >= BUFFER_MAX
+        return len(self._waiting) >= BUFFER_MAX or self._characters >= KEY_CHARACTERS_MAX
 
     def wants(self, key: str) -> bool:
         return key == self.key if self.key is not None else key.startswith(self.prefix)
@@ -98,11 +105,13 @@ class Watcher:
             return
         self.offered = change.position
         self._waiting.append(change)
+        self._characters += len(change.transition.key)
         self.wake()
 
     def lose(self, position: Position, reason: GapReason) -> None:
         """Discards the unread changes and reports a gap up to `position` instead."""
         self._waiting.clear()
+        self._characters = 0
         self._gap = Gap(max(position, self.after), reason)
         self.wake()
 
@@ -128,6 +137,7 @@ class Watcher:
         while self._waiting and len(items) < limit and characters < TAKEN_CHARACTERS_MAX:
             characters += len(self._waiting[0].transition.key)
             items.append(self._waiting.popleft())
+        self._characters -= characters
         return items
 
     async def wait_for_changes(self, timeout_s: float) -> bool:
@@ -153,7 +163,7 @@ class Changes:
         self._gaps = gaps
         #: Recent changes. Each item is a *run* from one log entry: `(number of the first change, changes)`.
         self._history: deque[tuple[int, Sequence[Transition]]] = deque()
-        self._history_changes = 0
+        self._history_changes = self._history_characters = 0
         #: The history contains every change after this position.
         self._kept_after: Position = (node.status().applied_index, LAST_NUMBER)
         self._last: Position = self._kept_after
@@ -264,19 +274,23 @@ class Changes:
         self._last = transitions[0].index, number + len(transitions) - 1
         self._history.append((number, transitions))
         self._history_changes += len(transitions)
+        self._history_characters += sum(map(len, map(_KEY_OF, transitions)))
         self._forget_oldest()
         if self._count:
             self._queue([*_changes(number, transitions, self._is_watched)])
 
     def _forget_oldest(self) -> None:
-        """Trims the history to `HISTORY_MAX` changes. A run stays in memory until all its changes are too old."""
-        while (past := self._history_changes - HISTORY_MAX) > 0:
+        """Trims the history to its limits. A run stays in memory until all its changes are too old."""
+        while (past := self._history_changes - HISTORY_MAX) > 0 or self._history_characters > KEY_CHARACTERS_MAX:
             number, oldest = self._history[0]
+            if self._history_characters > KEY_CHARACTERS_MAX:
+                past = len(oldest)
             self._kept_after = oldest[0].index, number + min(past, len(oldest)) - 1
             if past < len(oldest):
                 return
             self._history.popleft()
             self._history_changes -= len(oldest)
+            self._history_characters -= sum(map(len, map(_KEY_OF, oldest)))
 
     def _queue(self, changes: Sequence[Change]) -> None:
         """Queues the changes for `_deliver`. If the queue overflows, all watchers get a gap instead."""
@@ -319,7 +333,7 @@ class Changes:
     def _on_restored(self, snapshot: SnapshotMeta) -> None:
         """Reports a gap after a snapshot was installed, because the changes that it covers are unknown."""
         self._history.clear()
-        self._history_changes = 0
+        self._history_changes = self._history_characters = 0
         self._undelivered.clear()
         self._last = self._kept_after = (snapshot.index, LAST_NUMBER)
         for watcher in self._watchers():

@@ -37,7 +37,7 @@ from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, ReturnLeases
-from mufakat_server.services.cache.replicated.fill_leases import FillLease
+from mufakat_server.services.cache.replicated.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
 from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.envelope import propose
@@ -131,7 +131,11 @@ class FillCoordinator:
         #: Leases of this node that no caller has, queued to be given back. The oldest log format (version 0) has no
         #: `ReturnLeases` command, so a `Delete` with the lease's token is sent instead.
         self._to_return: Cancellations[Grant] = Cancellations(
-            node, ReturnLeases, lambda grant: Delete(grant[0], lease=grant[1]), background
+            node,
+            ReturnLeases,
+            lambda grant: Delete(grant[0], lease=grant[1]),
+            background,
+            size_of=lambda grant: 1 + len(grant[0]) // KEY_BYTES_PER_WEIGHT,
         )
         #: Tasks that have a `Fill` in progress.
         self._fill_tasks: set[asyncio.Task[Any]] = set()

@@ -172,3 +172,14 @@ def test_retry_on_another_node_keeps_its_lease_while_the_first_node_starts():
                 return await put.json()
 
         assert world.run(fill())["ok"]
+
+
+async def test_leases_of_long_keys_are_returned_in_several_entries(cluster):
+    to_return, index = coordinator(cluster)._to_return, cluster.log.index
+    keys = [f"{number}{'k' * 48_000}" for number in range(200)]
+
+    for key in keys:
+        to_return.add(key, (key, 1, 1))
+    await eventually(lambda: not to_return)
+
+    assert cluster.log.index - index > 2

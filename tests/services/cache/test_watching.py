@@ -420,3 +420,20 @@ async def test_position_older_than_the_history_gets_a_gap_and_then_new_changes(n
     assert late.take(10) == [Gap((3, LAST_NUMBER), "history")]
     hub._on_transitions(written(4))
     assert [each.position for each in await eventually(lambda: late.take(10))] == [(4, 0)]
+
+
+async def test_length_of_the_keys_limits_the_history_and_the_unread_changes(node, monkeypatch):
+    monkeypatch.setattr(changes, "KEY_CHARACTERS_MAX", 300)
+    hub = Changes(node, Counter())
+    slow, fast = (hub.watch(key=None, prefix="", since=None) for _ in range(2))
+
+    for index in range(1, 6):
+        hub._on_transitions([SimpleNamespace(key="k" * 100, index=index)])
+        await eventually(lambda: not hub._undelivered)
+        assert fast.take(10)[0].transition.index == index
+    node.log.index = 5
+
+    gap, change = slow.take(10)
+    assert (gap, change.position) == (Gap((4, 0), "slow"), (5, 0))
+    assert hub.watch(key=None, prefix="", since=(1, 0)).take(10)[0].reason == "history"
+    assert hub.watch(key=None, prefix="", since=(2, 0)).size == 3
