@@ -13,7 +13,7 @@ from mufakat_server.services.cache.replicated.limits import (
 )
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.open_commit import Written
-from mufakat_server.services.cache.replicated.policies import POLICIES, POLICIES_SINCE
+from mufakat_server.services.cache.replicated.policies import DEFAULT_POLICY, LOCK, POLICIES, POLICIES_SINCE
 from mufakat_server.services.cache.replicated.snapshots import SnapshotStore
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
@@ -67,6 +67,13 @@ class AdmittingStore(SnapshotStore):
     def _growth_refusal(self, growth: Growth, purpose: int) -> dict[str, Any] | None:
         unsettled = self.large.progress.growth if self.large is not None and self.unsettled else None
         return self._admission.refusal(self.policy, self._limit, growth, purpose, self._tags.live_count, unsettled)
+
+    def _takes_claims_as_locks(self) -> bool:
+        """Some applications cache data with `SETNX` and `EXPIRE`, and rely on the default policy to evict it. So
+        this policy stops taking such strings as locks when locks fill half of its quota."""
+        usage, quota = self._lines.usage, self.protected_quota
+        has_room = 2 * usage.lines[LOCK] < quota("lines_max") and 2 * usage.bytes[LOCK] < quota("bytes_max")
+        return has_room or self.policy is not DEFAULT_POLICY
 
     def _make_room(self, context: ApplyContext) -> None:
         """Starts the eviction for the lines that this entry has written."""

@@ -176,7 +176,7 @@ class CommitStore(AdmittingStore):
             (expires_at, date_ms), is_lock = self._expiry_of(source), source.is_lock
         elif ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
             expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
-            is_pinned = is_pinned or is_claimed
+            is_pinned = is_pinned or (is_claimed and self._takes_claims_as_locks())
             # A holder extends its lock with the same token. A session is also created with `NX`, but then changes.
             is_lock = is_pinned or (line is not None and line.is_lock and line.value == value)
         if expires_at is not None:

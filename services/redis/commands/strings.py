@@ -142,7 +142,7 @@ def mset(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("msetnx", -3, (1, -1, 2), writes=True)
 def msetnx(staged: StagedChanges, arguments: Arguments) -> Any:
     pairs = _pairs(staged, arguments)
-    if any(staged.stored(key) is not None for key in paced(staged, pairs)):
+    if any(map(staged.exists, paced(staged, pairs))):
         return 0
     mset(staged, arguments)
     return 1

@@ -67,7 +67,8 @@ async def test_policy_applies_to_the_keys_that_exist_already(redis, client, poli
 
 @pytest.mark.parametrize("policy", POLICIES)
 async def test_no_policy_evicts_a_lock(redis, client, policy):
-    await configure(redis, client, policy, lines_max=16)
+    await configure(redis, client, policy, lines_max=32)
+    await client.together(("MSETNX", "lock:many", 1), ("EXPIRE", "lock:many", 3600))
     await client("SET", "lock:set", 1, "NX", "EX", 3600)
     await client.together(("SETNX", "lock:pipeline", 1), ("EXPIRE", "lock:pipeline", 3600))
     await client("SETNX", "lock:steps", 1)
@@ -82,7 +83,18 @@ async def test_no_policy_evicts_a_lock(redis, client, policy):
 
     await write_pages(client)
 
-    assert len(await client("KEYS", "lock:*")) == 6
+    assert len(await client("KEYS", "lock:*")) == 7
+
+
+@pytest.mark.parametrize("limits", [{"lines_max": 16}, {"bytes_max": 16_000}])
+async def test_default_policy_evicts_data_that_is_cached_with_setnx_and_expire(redis, client, limits):
+    await configure(redis, client, "volatile-first", **limits)
+
+    for key in range(40):
+        assert await client("SETNX", key, "x" * 500) == 1
+        assert await client("EXPIRE", key, 3600) == 1
+
+    assert [await client("RPUSH", "jobs", job) for job in "ab"] == [1, 2]
 
 
 async def test_rate_counter_and_page_from_setnx_are_no_locks(redis, client):
