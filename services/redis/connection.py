@@ -387,7 +387,10 @@ class RedisConnection(Flow):
                     asyncio.get_running_loop().call_soon(self._write)
                 if self._channels.counted is not None:
                     await self._channels.wait_counted([words for _, words in batch] or [following or []])
-                if batch:
+                if batch and batch[0][0].right == "reader":
+                    # The leader has stopped at this read. There, it might have to wait behind a long script.
+                    await self._answer(session, batch.pop(0)[1])
+                elif batch:
                     began = perf_counter()
                     batch = self._reply_all(session, batch, await session.run(batch), began)
                 elif following is not None:

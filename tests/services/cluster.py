@@ -73,7 +73,7 @@ class Core:
     """A fake Raft core, which is also its own log and leases. The first node leads for ever."""
 
     opening_index = term_start_index = 0
-    transfer, snapshot, config = SimpleNamespace(to=""), SimpleNamespace(index=0), SimpleNamespace(lease_ms=1)
+    transfer, snapshot = SimpleNamespace(to=""), SimpleNamespace(index=0)
     timeouts = SimpleNamespace(factor=1, awake_ms=lambda since_ms, now_ms: 0)
 
     def __init__(self, shared: SharedLog, leader: str) -> None:

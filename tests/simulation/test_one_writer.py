@@ -299,3 +299,30 @@ def test_a_command_whose_effects_cannot_be_encoded_fails_alone(world, monkeypatc
 
     first, error, second = world.run(run())
     assert (first, "internal error" in error, second) == (1, True, 2)
+
+
+def test_a_read_behind_a_write_in_a_pipeline_does_not_wait_for_a_script(world):
+    _, origin, third = roles(world)
+
+    async def run():
+        script = await start_script(origin, "", 1)
+        replies = await (await connect(third)).together(("SET", "a", 1), ("DBSIZE",), ("INCR", "a"))
+        return replies, script.done(), await script
+
+    assert world.run(run()) == (["OK", 1, 2], False, None)
+
+
+def test_a_large_commit_publishes_before_a_command_that_has_seen_it_and_counts_all_its_keys(world):
+    _, origin, third = roles(world)
+
+    async def run():
+        client, reader, subscriber = await connect(origin), await connect(third), await connect(third)
+        await subscriber("SUBSCRIBE", "news")
+        client.writer.write(said("EVAL", f"redis.call('publish', 'news', 'first') {COUNT_ALL}", len(KEYS), *KEYS))
+        await until(lambda: store_of(third).line("k39"))
+        await reader("PUBLISH", "news", "second")
+        await client.heard()
+        return [(await subscriber.heard())[2] for _ in range(2)]
+
+    assert world.run(run()) == [b"first", b"second"]
+    assert origin.context.metrics.served.cache_writes == len(KEYS)

@@ -14,6 +14,8 @@ from msgspec import Struct, field
 REPLIED_TOPIC = "cache.replied"
 #: Maximum size of the replies that are kept for one node. Beyond that, the oldest are forgotten.
 REPLIES_BYTES_MAX = 64 << 20
+#: Replies are also forgotten after this time, because their node may be idle or removed.
+KEPT_MS_MAX = 600_000
 
 
 class Replied(Struct, frozen=True):
@@ -31,6 +33,11 @@ class _Mailbox(Struct):
     #: The index of the newest replies that were removed.
     removed_index: int = 0
 
+    def remove_oldest(self) -> None:
+        removed = self.kept.popleft()
+        self.size -= sum(map(len, removed.pieces))
+        self.removed_index = removed.index
+
 
 class KeptReplies:
     def __init__(self) -> None:
@@ -44,9 +51,10 @@ class KeptReplies:
         mailbox.kept.append(replied)
         mailbox.size += sum(map(len, replied.pieces))
         while mailbox.kept and (mailbox.kept[0].index <= seen_index or mailbox.size > REPLIES_BYTES_MAX):
-            removed = mailbox.kept.popleft()
-            mailbox.size -= sum(map(len, removed.pieces))
-            mailbox.removed_index = removed.index
+            mailbox.remove_oldest()
+        for each in self._by_node.values():
+            while each.kept and each.kept[0].time_ms < replied.time_ms - KEPT_MS_MAX:
+                each.remove_oldest()
 
     def of(self, node: str) -> tuple[Sequence[Replied], int]:
         """Returns the kept replies of `node`, and the index up to which its replies may have been removed."""

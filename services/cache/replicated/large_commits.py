@@ -24,6 +24,7 @@ from mufakat_server.services.cache.replicated.commands import (
     CONTINUED,
     BeginLarge,
     DecideLarge,
+    Message,
     SettleLarge,
     StagePart,
 )
@@ -34,7 +35,7 @@ from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Pro
 from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
 from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
 
-#: One entry moves at most this many changes into the store, or publishes this many messages.
+#: One entry moves at most this many changes into the store, and publishes this many messages.
 SETTLED_PER_ENTRY_MAX = 500
 #: An entry publishes no further message after this many bytes, so that subscribers can keep up.
 PUBLISHED_BYTES_MAX = 1 << 20
@@ -127,14 +128,18 @@ class LargeCommitStore(CommitStore):
         if large is None:
             return {"ok": True}
         progress = large.progress
-        changes = [large.changes.popitem()[1] for _ in range(min(SETTLED_PER_ENTRY_MAX, len(large.changes)))]
+        # The messages go first. Otherwise a command that has seen a new line could publish ahead of them.
+        messages = _take_messages(large)
+        count = 0 if large.messages else min(SETTLED_PER_ENTRY_MAX, len(large.changes))
+        changes = [large.changes.popitem()[1] for _ in range(count)]
         changes.sort(key=attrgetter("key"))
         outage_ms = self.outages_ms - progress.outages_ms
         written = [_after_outage(each, outage_ms) for each in changes if isinstance(each, Written)]
         self._add_growth(progress.growth, [each.key for each in changes], written, -1)
         self._store(context, progress.node, written, [each for each in changes if isinstance(each, Removed)])
-        if not large.changes and large.messages:
-            _publish_some(context, large)
+        if messages:
+            context.spend(len(messages))
+            context.events.append((MESSAGES_TOPIC, messages))
         if not large.changes and not large.messages:
             self._set_large(None)
             if large.replies:
@@ -154,12 +159,11 @@ def _after_outage(written: Written, outage_ms: int) -> Written:
     return replace(written, expires_at=written.expires_at - outage_ms)
 
 
-def _publish_some(context: ApplyContext, large: OpenCommit) -> None:
+def _take_messages(large: OpenCommit) -> list[Message]:
     messages, size = [], 0
     for _ in range(min(SETTLED_PER_ENTRY_MAX, len(large.messages))):
         messages.append(large.messages.popleft())
         size += len(messages[-1][2])
         if size >= PUBLISHED_BYTES_MAX:
             break
-    context.spend(len(messages))
-    context.events.append((MESSAGES_TOPIC, messages))
+    return messages

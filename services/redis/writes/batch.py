@@ -115,16 +115,18 @@ class Batch:
     def _accept(self, request: Request, position: int, reply: Reply, outcomes: list[bytes | int]) -> None:
         staged = self.staged
         staged.accept()
+        changed = staged.changed_names()
         reply.outcomes += outcomes
+        reply.changes += len(changed)
         if request.is_tracked:
-            reply.tracked = staged.versions, [*staged.changed_names()]
+            reply.tracked = staged.versions, [*changed]
         if not staged.versions:
             return
         self._versions.append(staged.versions)
-        if request.watched and (staged.changed_names() or staged.messages):
+        if request.watched and (changed or staged.messages):
             self.missing += [(name, request.watched_index) for name, found in request.watched.items() if not found]
         # A command that changes more keys than this is no lock command.
-        for name in islice(staged.changed_names(), COMMANDS_MAX):
+        for name in islice(changed, COMMANDS_MAX):
             change = staged.changes[name]
             if change.ttl_ms is not None and change.ttl_ms > 0 and name in staged.versions:
                 reply.expiring.append(Expiring(position, name, int(change.ttl_ms), change.is_pinned))

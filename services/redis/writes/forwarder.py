@@ -202,14 +202,13 @@ class Forwarder:
             self._give_up("a snapshot replaced the request's log entry")
 
     def _answer_released(self) -> None:
-        context, core = self._context, self._node.core
-        released_index = core.leases.released_index if core.config.lease_ms else self._seen_index
+        context, released_index = self._context, self._node.core.leases.released_index
         while self._applied and self._applied[0].replied.index <= released_index:
             applied, grant = self._applied.popleft(), context.parts[Coherence].grant
-            context.metrics.served.cache_writes += len(applied.keys)
             for key in applied.keys:
                 grant(key, applied.replied.index)
             for pending, reply in applied.answers:
+                context.metrics.served.cache_writes += reply.changes
                 pending.answer(context, applied.replied, reply)
 
     # Failures

@@ -104,6 +104,8 @@ class Reply(Struct, array_like=True):
     expiring: list[Expiring] = []
     #: With `Request.is_tracked`: the versions that were read, and the keys that were changed.
     tracked: tuple[dict[str, int], list[str]] | None = None
+    #: The number of changes of keys, for the metrics.
+    changes: int = 0
 
 
 unpack_requests = unpacker(Requests)

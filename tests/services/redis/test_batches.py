@@ -103,11 +103,14 @@ async def test_a_reply_survives_a_snapshot_or_the_connection_closes(redis, other
     assert redis.cluster.machine.line("jobs").value.count == 1
 
 
-async def test_replies_are_kept_only_until_their_node_has_them(redis, other):
+async def test_replies_are_kept_only_until_their_node_has_them(redis, client, other):
     for _ in range(5):
         await other("INCR", "a")
 
     assert [each.index for each in redis.cluster.machine.replies.of("node2")[0]] == [redis.cluster.log.index]
+    redis.cluster.log.advance(kept_replies.KEPT_MS_MAX + 1)
+    await client("INCR", "a")
+    assert redis.cluster.machine.replies.of("node2")[0] == ()
 
 
 async def test_the_node_that_received_a_write_gets_the_line_in_state_m(redis, client, other):
