@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.tokens import Token
@@ -25,6 +25,8 @@ from mufakat_server.services.replicated.versions import newest, since
 AUDITED_WORDS_MAX = 4
 #: While the node has too many pending requests, a command tries again at this interval.
 OVERLOADED_POLL_S = 0.02
+
+Result = TypeVar("Result")
 
 
 class RedisCall(Call):
@@ -93,14 +95,17 @@ class RedisCall(Call):
     def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
         return self._once_admitted(partial(super().replicate_without_key, command))
 
-    async def _once_admitted(self, propose: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+    async def linearizable(self, group: str = "") -> Any:
+        return await self._once_admitted(partial(super().linearizable, group))
+
+    async def _once_admitted(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Waits while other clients overload the node and the log advances. Redis clients do not retry by
         themselves. The limit of connections also limits the number of waiting commands."""
         node = self.node()
         since_ms = node.now_ms()
         while True:
             with suppress(Overloaded):
-                return await propose()
+                return await attempt()
             if node.deadlines.is_stuck(since_ms, node.config.leader_wait_ms, node.now_ms()):
                 raise node.why_no_leader()
             await asyncio.sleep(OVERLOADED_POLL_S)

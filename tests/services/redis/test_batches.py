@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from mufakat_server.raft.errors import Overloaded
 from mufakat_server.services.cache.replicated import kept_replies
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Put
 from mufakat_server.services.redis.writes.forwarder import Forwarder
@@ -196,3 +197,13 @@ async def test_a_noloop_client_is_notified_of_a_concurrent_change_by_another_cli
         told = await client.heard()
 
     assert told == [b"invalidate", [b"a"]]
+
+
+async def test_a_read_waits_while_the_node_has_too_many_pending_reads(redis, client):
+    node = redis.cluster.replica()
+    node.unreadable = Overloaded("this node has too many pending reads")
+    reading = asyncio.create_task(client("DBSIZE"))
+    await eventually(lambda: node.read_rounds)
+    node.unreadable = None
+
+    assert await reading == 0
