@@ -164,7 +164,7 @@ async def test_untrusted_hosts_and_origins_are_rejected(open_client, asked, head
 def test_operations_with_a_non_default_role_are_listed_here():
     """This list makes every role change visible, so that no operation becomes public by accident."""
     of_queues = {f"/queue/{each}" for each in ("redrive", "purge", "delete", "move", "cancel_move")}
-    forced = {"/lock/force_release", *of_queues}
+    forced = {"/lock/force_release", "/cache/set_eviction", *of_queues}
     reading = {each.name for each in OPERATIONS if each.at.method == "POST" and each.right == "reader"}
 
     assert OPERATIONS.paths("public") == {"/health", "/livez", "/readyz"}

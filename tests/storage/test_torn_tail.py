@@ -74,14 +74,16 @@ def test_tail_torn_at_any_byte_of_the_last_two_records_is_truncated(rest: str) -
             "blank and preallocated": bytes(missing + 8192),
             "other log": whole[:missing],
         }
-        files = log.copy(whole[:cut] + tails[rest])
+        torn = whole[:cut] + tails[rest]
+        files = log.copy(torn)
         storage, recovered = open_memory_storage(files, segment_bytes=64 * 1024)
         last = indexes(recovered)[-1]
         storage.write([write_of(last + 1, last + 2, term=2)])
         storage.close(seal=False)
         _, again = open_memory_storage(files, segment_bytes=64 * 1024)
 
-        assert last == sum(end <= cut for end in log.ends[1:]) + 2
+        # The replaced bytes at the end of a record can be correct by accident.
+        assert last == sum(torn[:end] == whole[:end] for end in log.ends[1:]) + 2
         assert recovered.hard_state == HardState(1, "node1")
         assert recovered.entries == [*entries(1, 3), *entries(4, 5, size=30)][:last]
         assert again.entries == [*recovered.entries, *entries(last + 1, last + 2, term=2)]

@@ -43,7 +43,8 @@ def test_writes_find_the_stored_elements(world: World) -> None:
 def test_pinned_keys_are_still_not_evicted(world: World) -> None:
     assert asked(world, "/admin/limits", {"group": "cache", "limits": {"lines_max": 60}})["ok"]
 
-    assert asked(world, "/cache/mput", {"items": [{"key": f"new{each}", "val": 1} for each in range(60)]})["ok"]
+    for each in range(60):
+        assert asked(world, "/cache/put", {"key": f"new{each}", "val": 1})["ok"]
 
     assert [[None, None, "owner", "1"], 3] == redis_replies(world, ["MGET string code lock jobs:id", "HLEN hash"])
 

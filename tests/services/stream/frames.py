@@ -134,7 +134,8 @@ class Client:
         """Sends a malformed frame, sometimes after a corrupted frame that may still be valid."""
         if self._random.random() < 0.02:
             with suppress(ConnectionError):
-                await self._send(generators.large(1, self._frame_bytes + 1))
+                # A write of the cache may have a larger frame.
+                await self._send(generators.large(1, self._frame_bytes + 1).replace(b"cache.put", b"queue.enq"))
             code = await self._hear_end()
             assert code == 1009, code
             return
