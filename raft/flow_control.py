@@ -160,6 +160,8 @@ class LargeCommands(WaitList):
         if self._in_flight_bytes + self._waiting_bytes + size > self._bytes_max:
             raise Overloaded("this node has too many pending requests")
         self._waiting_bytes += size
+        # The commands in flight may have finished since `submit`. Then nothing else would admit this one.
+        asyncio.get_running_loop().call_soon(self._leave, 0)
         try:
             async with step_timeout(WAIT_SECONDS_MAX, extension):
                 await self._wait(size, partial(self._leave, size))

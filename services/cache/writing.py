@@ -121,7 +121,7 @@ class WriteBatcher:
         try:
             answer = propose(self._context.nodes[GROUP], command, deadline_ms=entry.deadline_ms)
         except Exception as error:
-            entry.answer.set_exception(error)
+            entry.fail(error)
         else:
             self._context.background.start("write values", self._settle(entry, command, answer))
 
@@ -131,10 +131,10 @@ class WriteBatcher:
         try:
             entry.answer.set_result(_on_result(self._context, command, await answer))
         except asyncio.CancelledError:
-            entry.answer.set_exception(OutcomeUnknown("this node stopped before the outcome was known"))
+            entry.fail(OutcomeUnknown("this node stopped before the outcome was known"))
             raise
         except Exception as error:
-            entry.answer.set_exception(error)
+            entry.fail(error)
 
 
 class _Batch:
@@ -145,6 +145,11 @@ class _Batch:
         self.items: dict[str, PutItem] = {}
         self.bytes = 0
         self.answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
+
+    def fail(self, error: Exception) -> None:
+        self.answer.set_exception(error)
+        # All writers may have left. Retrieving the error keeps asyncio from logging it as a bug.
+        self.answer.exception()
 
     def fits(self, item: PutItem, deadline_ms: int) -> bool:
         return (

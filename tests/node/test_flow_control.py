@@ -337,3 +337,12 @@ async def test_stopping_node_fails_the_waiting_large_commands(group, leader):
     _, *waited = await asyncio.gather(*tasks, return_exceptions=True)
 
     assert [Stopping] * 2 == [type(each) for each in waited]
+
+
+async def test_a_large_command_runs_if_the_previous_one_ends_before_it_starts_to_wait():
+    """Nothing would admit it later, and all further large commands would queue behind it."""
+    large = LargeCommands(64 << 20)
+    first = large.submit(1 << 20, lambda: asyncio.sleep(0, "first"))
+    second = large.submit(1 << 20, lambda: asyncio.sleep(0, "second"))
+
+    assert (await first, await second) == ("first", "second")
