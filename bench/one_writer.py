@@ -19,6 +19,7 @@ from bench.report import rate, spread, table
 CLIENTS, COMMANDS = 48, 15_000
 FILL = "for i = 1, ARGV[1] do redis.call('set', 'old:' .. i, i) end return tonumber(ARGV[1])"
 DELETE = "local n = 0 for _, k in ipairs(redis.call('keys', 'old:*')) do n = n + redis.call('del', k) end return n"
+#: The probes pause, so that they take little processor time from the nodes.
 PROBE_INTERVAL_S = 0.02
 
 
@@ -52,7 +53,7 @@ def beside_script(ports: list[int], script: str, keys: int) -> list[str]:
         while not running.done():
             for words in commands:
                 sent = time.perf_counter()
-                client.execute_command(*words)  # type: ignore[no-untyped-call]
+                client.execute_command(*words)  # type: ignore[no-untyped-call]  # untyped in redis-py
                 longest[words[0]] = max(longest[words[0]], time.perf_counter() - sent)
             time.sleep(PROBE_INTERVAL_S)
         return ", ".join(f"{name} {1000 * seconds:.0f} ms" for name, seconds in longest.items())

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
+from mufakat_server.common.api_error import ApiError
 from mufakat_server.services.api.errors import REFUSALS, refused
 
 #: The `detail` of a replayed negative response.
@@ -65,7 +66,10 @@ def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
 
 def check(result: dict[str, Any]) -> None:
     """Raises `ApiError` if a state machine result is an error, which means that its `reason` is in `REFUSALS`."""
-    reason = result.get("reason")
-    if reason in REFUSALS:
-        facts = {name: value for name, value in result.items() if name not in ("ok", "reason", "detail")}
-        raise refused(reason, result.get("detail"), **facts)
+    if result.get("reason") in REFUSALS:
+        raise error_of(result)
+
+
+def error_of(result: dict[str, Any]) -> ApiError:
+    facts = {name: value for name, value in result.items() if name not in ("ok", "reason", "detail")}
+    return refused(result["reason"], result.get("detail"), **facts)

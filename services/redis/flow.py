@@ -58,8 +58,8 @@ class Flow(Output):
         return self.session is not None and bool(self._budget.waiting) and self in self._budget.held
 
     def progress(self) -> tuple[object, int] | None:
-        """Returns what the server expects from the client, and the bytes transferred so far. Returns None if the
-        server expects nothing. Used to detect slow clients."""
+        """Returns the kind of the current transfer and the bytes transferred so far. Returns None if the server is
+        not waiting for the client. Used to detect slow clients."""
         if self.transport is None or self.session is None or self in self._budget.waiting:
             return None
         position = self._requests.total_bytes + self._written_bytes - self.transport.get_write_buffer_size()

@@ -57,8 +57,8 @@ class LocalReads:
             return await staged.long_run.run(partial(run, staged)), staged.versions
 
     async def run(self, request: Request, on_done: OnDone | None) -> list[Any] | None:
-        """Runs a request whose keys are not known in advance, and returns its outcomes. Returns None if the leader
-        must run it: it writes, takes long, or meets a key whose state only the log can decide."""
+        """Runs a request on the whole replica and returns its outcomes. Returns None if the leader must run it.
+        That applies to a request that writes, takes long, or reads a dead or unsettled line."""
         await self._context.wait_started(GROUP, ENDLESS)
         if not self.is_atomic:
             return None

@@ -17,7 +17,7 @@ SECTION_BYTES, WORD_OVERHEAD_BYTES = 128 << 10, 16
 
 
 class Following(IntEnum):
-    """Tells what the next section of a request starts with."""
+    """The start of a request's next section: a new command, or more words of the last command."""
 
     NOTHING = 0
     COMMAND = 1

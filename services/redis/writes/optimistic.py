@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.runtime import settle
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
-from mufakat_server.services.api.answers import check
+from mufakat_server.services.api.answers import error_of
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import DRAINING, Commit, SetSubscriptions
 from mufakat_server.services.cache.replicated.committing import FAILED_TOPIC
@@ -143,12 +143,9 @@ class OptimisticWriter:
         elif answer["reason"] == "quota" and staged.commands > 1:
             self._singles = staged.commands
         elif answer["reason"] != "version_mismatch":
-            try:
-                check(answer)
-            except ApiError as error:
-                # Only the commands that have run fail. The rest of a pipeline is sent again.
-                for job in batch.jobs:
-                    settle(self._waiting.pop(job).answered, [error])
+            # Only the commands that have run fail. The rest of a pipeline is sent again.
+            for job in batch.jobs:
+                settle(self._waiting.pop(job).answered, [error_of(answer)])
         elif self._losses >= (TRIES_MAX if staged.long_run is None else LONG_TRIES_MAX):
             raise _OVERTAKEN
         else:

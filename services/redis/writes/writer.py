@@ -20,6 +20,7 @@ from typing import Any
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.types import NOT_OPEN
+from mufakat_server.services.api.answers import error_of
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import SettleLarge
@@ -214,7 +215,7 @@ class Writer:
         if answer["reason"] == "quota":
             self._serial_until_index = index + SERIAL_ENTRIES
         if answer["reason"] == "quota" and batch.staged.commands == 1:
-            batch.jobs[0].preset = _error_of(answer)
+            batch.jobs[0].preset = from_api(error_of(answer))
         elif answer["reason"] == "quota":
             origin.singles += batch.staged.commands
         elif answer["reason"] == "version_mismatch":
@@ -230,7 +231,7 @@ class Writer:
 
     def _follow(self, write: LongWrite) -> None:
         if write.failure is not None:
-            self._abort(write, _error_of(write.failure) if write.failure["reason"] == "quota" else None)
+            self._abort(write, from_api(error_of(write.failure)) if write.failure["reason"] == "quota" else None)
         elif write.phase is Phase.DECIDING and write.last_index <= self._node.applier.applied_index:
             self._end(write)
         else:
@@ -281,8 +282,3 @@ def _list_in_long_run(listing: Listing) -> None:
 def _is_kill(request: Request) -> bool:
     words = () if request.is_transaction else request.commands[0]
     return len(words) == 2 and words[0].upper() == b"SCRIPT" and words[1].upper() == b"KILL"
-
-
-def _error_of(answer: dict[str, Any]) -> RedisError:
-    facts = {name: value for name, value in answer.items() if name not in ("ok", "reason", "detail")}
-    return from_api(refused(answer["reason"], answer.get("detail"), **facts))

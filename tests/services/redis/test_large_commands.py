@@ -2,18 +2,18 @@
 
 import gc
 import time
+from functools import partial
 from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from mufakat_server.services.cache import layouts
-from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 from mufakat_server.services.redis import pacing
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
 from tests.services.redis.large_commands import SCENARIOS, names, scored
+from tests.services.redis.script_tools import set_limits
 from tests.services.redis.test_differential import normalized, redis_server
 from tests.services.redis.tools import Refused
 from tests.services.tiers import needs_redis
@@ -26,12 +26,7 @@ LOW_LIMITS = pytest.mark.parametrize("limits", [{"items": 30}, {"command_bytes":
 @pytest.fixture
 def lower(redis):
     """Returns a function that changes request limits on all nodes."""
-
-    def lower(**limits):
-        for host in redis.cluster.hosts.values():
-            host.parts[RequestLimits] = (replace(limits_of(host), **limits),) * 2
-
-    return lower
+    return partial(set_limits, redis)
 
 
 def as_bytes(words):
