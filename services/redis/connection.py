@@ -2,7 +2,7 @@
 
 A command takes one of three paths:
 
-    GET of a locally cached value   gets its reply at once, without an asyncio task
+    a read of a locally cached key  gets its reply at once, without an asyncio task
     commands that write keys        run in a batch that is replicated as one log entry, usually without a task
     all other commands              run in an asyncio task, which ends when no command is left
 
@@ -10,7 +10,6 @@ While the client does not read its replies, the connection runs no commands. `se
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from time import perf_counter
@@ -21,21 +20,18 @@ from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.runtime import settle
 from mufakat_server.common.usage import Usage
 from mufakat_server.services.api.errors import from_raft, refused
-from mufakat_server.services.cache.databases import name_in, stored_prefixes
-from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.redis.budget import FREE_BYTES, MemoryBudget
 from mufakat_server.services.redis.channels import Channels
-from mufakat_server.services.redis.counting import CommandCounts
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.finishing import Finisher
-from mufakat_server.services.redis.flow import Flow, command_limits
+from mufakat_server.services.redis.flow import command_limits
+from mufakat_server.services.redis.hits import Hits
 from mufakat_server.services.redis.output import HELD_BYTES_MAX
 from mufakat_server.services.redis.pauses import Pauses
-from mufakat_server.services.redis.replies import PIECE_BYTES, RedisError, encode
+from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import GET_PREFIX, READ_BYTES_MAX, ProtocolError, Requests, key_of_read
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, metric_name_of
-from mufakat_server.services.redis.values import from_json
 
 #: Maximum number of reply bytes that are buffered before they are written.
 WRITTEN_BYTES_MAX = 64 * 1024
@@ -48,15 +44,13 @@ BLOCKED_BYTES_MAX = 1 << 20
 
 TASK_NAME = "serve a client of Redis"
 
-_GET = frozenset({b"GET", b"get"})
-
 log = SparseLog(get_logger("services.redis"))
 
 
 ClientCommand = tuple[Command, Arguments]
 
 
-class RedisConnection(Flow):
+class RedisConnection(Hits):
     """The asyncio protocol of one Redis client connection.
 
     Args:
@@ -72,7 +66,7 @@ class RedisConnection(Flow):
         super().__init__()
         self._on_open = on_open
         self._on_close = on_close
-        #: True if `data_received` may reply to a locally cached `GET` at once, without the parser (the fast path).
+        #: True if `data_received` may handle a single short command without buffering it (the fast path).
         self._is_fast_path_open = False
         #: The client's database, for the fast path.
         self._database = 0
@@ -101,18 +95,12 @@ class RedisConnection(Flow):
             self.transport.close()
             return
         self.session = session
-        self._call = session.call
         self._send = self.transport.write
         context = session.call.context
         self._requests = Requests(partial(command_limits, session))
         self._budget = context.parts[MemoryBudget]
         self._channels: Channels = context.parts[Channels]
-        coherence: Coherence = context.parts[Coherence]
-        self._hit = coherence.hit
-        self._hits = context.metrics.cache_hit_total.labels()
-        self._counts: CommandCounts = context.parts[CommandCounts]
-        self._get_buckets = self._counts.done("get").counts
-        self._served = context.metrics.served
+        self._prepare_hits(session)
         self._pauses: Pauses = context.parts[Pauses]
         self._update_fast_path(session)
 
@@ -149,8 +137,9 @@ class RedisConnection(Flow):
             self._update_fast_path(self.session)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_fast_path_open and data.startswith(GET_PREFIX) and len(data) <= READ_BYTES_MAX:
-            reply = self._local_reply(key_of_read(data, self._database))
+        is_fast = self._is_fast_path_open and len(data) <= READ_BYTES_MAX
+        if is_fast and data.startswith(GET_PREFIX):
+            reply = self._get_reply(key_of_read(data, self._database))
             if reply is not None:
                 self._send(reply)
                 return
@@ -161,9 +150,16 @@ class RedisConnection(Flow):
             if self._finisher is not None:
                 self._finisher.on_late_input(data)
             return
+        words = self._requests.parse_single(data) if is_fast else None
+        if words is not None and (reply := self._hit_reply(session, words)) is not None:
+            self._send(reply)
+            return
         self._is_fast_path_open = False
         if self._pauses.is_abandoned(transport):
             transport.abort()
+            return
+        if words is not None:
+            self._start(session, transport, words)
             return
         self._requests.feed(data)
         if not self._is_serving:
@@ -246,7 +242,7 @@ class RedisConnection(Flow):
         return None
 
     def _update_fast_path(self, session: Session) -> None:
-        """Decides whether the next `GET` may take the fast path. Called when no command is left."""
+        """Decides whether the next command may take the fast path. Called when no command is left."""
         self._database = session.database
         self._is_fast_path_open = (
             not self._is_serving
@@ -257,36 +253,13 @@ class RedisConnection(Flow):
             and session.can_read_directly
         )
 
-    def _local_reply(self, key: str) -> bytes | None:
-        """Returns the encoded reply to a `GET` if this node may serve the key from memory (a local hit), or None."""
-        if self._call.is_limited and not key.startswith(stored_prefixes(self._call.prefixes)):
-            return None
-        held = self._hit(key)
-        if held is None or held.line is None or not isinstance(value := held.line.value, bytes):
-            return None
-        if not held.redis_answer and len(value) > PIECE_BYTES:
-            self._expected_bytes = len(value)
-            return None
-        self._served.cache_reads += 1
-        self._hits.value += 1
-        # A local hit takes a few microseconds. Reading the clock would slow it down, so use the first bucket.
-        self._get_buckets[0] += 1
-        self.usage.requests += 1
-        return held.redis_answer or held.keep("redis_answer", encode(from_json(value), 2))
-
     def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
-        """Replies to consecutive `GET`s that are local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is
-        reached. Returns the first command that has no reply yet, or None."""
+        """Replies to consecutive local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is reached.
+        Returns the first command that has no reply yet, or None."""
         while arguments is not None and not session.is_ending:
-            if (
-                len(arguments) != 2
-                or arguments[0] not in _GET
-                or self._drained is not None
-                or self._held.parts
-                or self._turn_commands >= COMMANDS_PER_TURN
-            ):
+            if self._drained is not None or self._held.parts or self._turn_commands >= COMMANDS_PER_TURN:
                 return arguments
-            reply = self._local_reply(name_in(session.database, arguments[1])) if session.can_read_directly else None
+            reply = self._hit_reply(session, arguments) if session.can_read_directly else None
             if reply is None:
                 return arguments
             self._replies.append(reply)
@@ -308,7 +281,11 @@ class RedisConnection(Flow):
         # A task parses the remaining chunks of a long command, with a pause after each.
         if arguments is None and not self._requests.chunks:
             self._end(session, transport)
-            return
+        else:
+            self._start(session, transport, arguments)
+
+    def _start(self, session: Session, transport: asyncio.Transport, arguments: Arguments | None) -> None:
+        """Starts a command that cannot get its reply at once, and the buffered commands after it."""
         self._is_serving = True
         batch, following = self._collect_batch(session, arguments)
         if batch and following is None and not (self._drained or self._broken or self._channels.counted):
@@ -319,10 +296,12 @@ class RedisConnection(Flow):
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
         """Resumes reading or closes the connection, after all commands have their replies."""
         self._is_serving = False
+        self._turn_commands = self._turn_bytes = 0
         if self._is_lost:
             self._close()
             return
-        self._push_if_idle()
+        if self._next_push is not None:
+            self._push_now()
         if self._finisher is not None:
             session.is_ending |= self._is_eof
             self._finisher.on_idle()
@@ -351,7 +330,7 @@ class RedisConnection(Flow):
         following: Arguments | None = first
         while following and len(batch) < COMMANDS_PER_TURN:
             command, count = COMMANDS.get(following[0].upper()), len(following)
-            if command is None or command.on_session is not None or not command.takes(count) or count > WORDS_MAX:
+            if command is None or command.on_session is not None or count not in command.counts or count > WORDS_MAX:
                 break
             if command.subcommands is not None:
                 # A batch does not validate subcommands, so this command must run by itself.
@@ -370,8 +349,11 @@ class RedisConnection(Flow):
             rest = self._reply_all(session, batch, answered.result(), began)
             if rest or self._backlog or self._requests.returned_bytes > FREE_BYTES:
                 self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
-            else:
+            elif self._requests.has_input:
                 self._begin(session, transport)
+            else:
+                self._write()
+                self._end(session, transport)
 
         began = perf_counter()
         session.run(batch).add_done_callback(on_answered)
@@ -450,17 +432,15 @@ class RedisConnection(Flow):
     ) -> list[ClientCommand]:
         """Buffers a reply for each outcome (result or exception). Returns the commands that must still run."""
         seconds = perf_counter() - began
-        done: Counter[str] = Counter()
-        for (command, _), outcome in zip(batch, outcomes, strict=False):
+        for position, outcome in enumerate(outcomes):
+            command = batch[position][0]
             if isinstance(outcome, Exception):
                 self._reply_error(session, command.name, outcome, seconds)
                 if session.is_ending:
                     break
             else:
-                done[command.name] += 1
+                self._counts.done(command.name).observe(seconds)
                 self._reply(session, outcome)
-        for name, count in done.items():
-            self._counts.done(name).observe(seconds, count)
         return [] if session.is_ending else batch[len(outcomes) :]
 
     def _reply_error(self, session: Session, name: str, error: Exception, seconds: float) -> None:

@@ -11,12 +11,10 @@ from itertools import chain
 from typing import Any, Literal, NamedTuple
 
 from mufakat_server.common.runtime import settle
-from mufakat_server.services.redis.replies import OK, PIECE_BYTES, encode, encode_in_pieces, estimated_bytes
+from mufakat_server.services.redis.replies import OK, PIECE_BYTES, encode_in_pieces, encode_short, estimated_bytes
 
 #: A connection runs no further commands while it holds this many bytes.
 HELD_BYTES_MAX = 256 << 10
-
-_FLAT = bytes, bytearray
 
 
 class Unsent(NamedTuple):
@@ -72,7 +70,7 @@ class Output(asyncio.Protocol):
         self._backlog: deque[Unsent] = deque()
         self._backlog_bytes = {"encoded": 0, "reply": 0, "shared": 0}
         self._next_turn: asyncio.Handle | None = None
-        #: Total bytes given to the transport, except by the fast path of `GET`.
+        #: Total bytes given to the transport, except by the fast path of local hits.
         self._written_bytes = 0
         #: True while the transport's buffer is full.
         self._is_paused = False
@@ -129,9 +127,8 @@ class Output(asyncio.Protocol):
     def _buffer(self, reply: Any, protocol: int) -> int:
         """Adds a reply to the output. Returns its size, which is an estimate for a large reply."""
         has_room = self._reply_bytes < PIECE_BYTES and not self._backlog
-        if reply is OK or type(reply) is int or (has_room and type(reply) in _FLAT and len(reply) < PIECE_BYTES):
-            encoded = encode(reply, protocol)
-        else:
+        encoded = encode_short(reply, protocol) if has_room or reply is OK or type(reply) is int else None
+        if encoded is None:
             pieces = encode_in_pieces(reply, protocol)
             encoded = next(pieces) if has_room else b""
             if not has_room or len(encoded) >= PIECE_BYTES:

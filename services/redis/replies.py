@@ -59,7 +59,10 @@ NO_ARRAY = object()
 PIECE_BYTES = 256 << 10
 #: `estimated_bytes` examines about this many elements, and adds this overhead for each.
 SAMPLES, ELEMENT_OVERHEAD_BYTES = 2_000, 16
+#: A short array has at most this many strings, each below this length. It is thus smaller than a piece.
+SHORT_ITEMS_MAX, SHORT_ITEM_BYTES = 200, 1024
 
+_BULK_HEADERS = [b"$%d" % length for length in range(SHORT_ITEM_BYTES)]
 _RESP3_TYPES: dict[type, bytes] = {Push: b">", Members: b"~"}
 
 
@@ -68,15 +71,28 @@ def double_text(number: float) -> bytes:
 
 
 def encode(reply: Any, protocol: int) -> bytes:
-    if type(reply) is bytes:
-        return b"$%d\r\n%b\r\n" % (len(reply), reply)
+    return encode_short(reply, protocol) or b"".join(encode_in_pieces(reply, protocol))
+
+
+def encode_short(reply: Any, protocol: int) -> bytes | None:
+    """Encodes the usual replies quickly. Returns None for a long or nested reply, which needs `encode_in_pieces`."""
     if reply is OK:
         return b"+OK\r\n"
-    if type(reply) is int:
+    kind = type(reply)
+    if kind is int:
         return b":%d\r\n" % reply
-    if type(reply) is bytearray:
-        return bytes(reply)
-    return b"".join(encode_in_pieces(reply, protocol))
+    if kind is bytes:
+        return b"$%d\r\n%b\r\n" % (len(reply), reply) if len(reply) < PIECE_BYTES else None
+    if kind is bytearray:
+        return bytes(reply) if len(reply) < PIECE_BYTES else None
+    if kind is list and len(reply) <= SHORT_ITEMS_MAX:
+        lines = [b"*%d" % len(reply)]
+        for item in reply:
+            if type(item) is not bytes or len(item) >= SHORT_ITEM_BYTES:
+                return None
+            lines += _BULK_HEADERS[len(item)], item
+        return b"\r\n".join(lines) + b"\r\n"
+    return _scalar(reply, protocol) if reply is None or kind is float else None
 
 
 def encode_in_pieces(reply: Any, protocol: int) -> Iterator[bytes]:

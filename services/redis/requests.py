@@ -100,6 +100,19 @@ class Requests:
         """The memory of the input and the commands, except for the current chunk."""
         return self._chunks_bytes + self._command_bytes + self.returned_bytes
 
+    def parse_single(self, data: bytes) -> list[bytes] | None:
+        """Consumes `data` if it is exactly one short command, and returns that command. Otherwise, returns None, and
+        the caller must `feed` the data. Call this only while the parser has no input."""
+        lines = data.split(b"\r\n")
+        if len(lines) != 2 + 2 * _COUNTS.get(lines[0], -1) or lines.pop():
+            return None
+        words = lines[2::2]
+        if [*map(_LENGTHS.get, lines[1::2])] != [*map(len, words)]:
+            return None
+        self.total_bytes += len(data)
+        self.last_bytes = 0
+        return words
+
     def feed(self, data: bytes) -> None:
         size = len(data)
         self.total_bytes += size

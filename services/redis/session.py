@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import isawaitable
+from operator import itemgetter
 from typing import Any, Protocol
 
 from mufakat_server.common.parsers import Address
@@ -34,6 +35,7 @@ READ_KEYS_MAX = 10_000
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
 )
+_WORDS = itemgetter(1)
 
 
 class ClientConnection(Protocol):
@@ -179,7 +181,7 @@ class Session:
     def run(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
         """Runs the commands in order and returns a future with their outcomes. See `Forwarder.submit`."""
         forwarder: Forwarder = self.call.context.parts[Forwarder]
-        return forwarder.submit(self.request([arguments for _, arguments in batch])).answered
+        return forwarder.submit(self.request([*map(_WORDS, batch)])).answered
 
     async def _read(self, command: Command, arguments: Arguments, keys: Arguments) -> Any:
         context = self.call.context

@@ -318,12 +318,14 @@ class StagedChanges:
         change = self.changes.get(name)
         if change is not None and change.ttl_ms != KEEP_EXPIRY:
             return change.ttl_ms
-        row = self._row(name)
+        return self._ttl_of(self._row(name), self.now_ms)
+
+    def _ttl_of(self, row: Row | None, now_ms: int) -> int | None:
         if isinstance(row, SupersededLine):
             raise RowNotRead
         if row is None or row.expires_at is None:
             return None
-        return StoredTtl(max(1, self.context.parts[Coherence].machine.deadline_of(row) - self.now_ms), row)
+        return StoredTtl(max(1, self.context.parts[Coherence].machine.deadline_of(row) - now_ms), row)
 
     def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None, bool] | None:
         """Returns `(value, ttl_ms, is_pinned)` of a key, to be passed to `store`. Returns None for a missing key."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from sys import maxsize
 from typing import Any
 
 from mufakat_server.services.api.operation import Right
@@ -43,20 +44,18 @@ class Command:
     is_audited: bool = False
     #: True for `EVAL` and its variants. Their second argument counts the keys, but a script may use other keys too.
     runs_script: bool = field(init=False)
+    #: True if the command changes nothing and reads only the keys in its arguments.
+    is_read: bool = field(init=False)
+    #: The allowed numbers of words.
+    counts: range = field(init=False)
 
     def __post_init__(self) -> None:
         self.runs_script = self.name.startswith("eval")
-
-    @property
-    def is_read(self) -> bool:
-        """True if the command changes nothing and reads only the keys in its arguments."""
-        return self.on_staged is not None and self.right == "reader" and not self.runs_script
-
-    def takes(self, count: int) -> bool:
-        return count >= -self.arity if self.arity < 0 else count == self.arity
+        self.is_read = self.on_staged is not None and self.right == "reader" and not self.runs_script
+        self.counts = range(abs(self.arity), maxsize if self.arity < 0 else self.arity + 1)
 
     def check(self, arguments: Arguments) -> None:
-        if not self.takes(len(arguments)):
+        if len(arguments) not in self.counts:
             raise wrong_arguments(arguments[0])
         if self.subcommands is not None:
             check_subcommand(arguments, self.subcommands)

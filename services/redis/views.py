@@ -8,6 +8,7 @@ from mufakat_server.services.cache.reading import Row
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.scripts import Scripts
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.cached_key import CachedKey
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staging import StagedChanges
 
@@ -19,6 +20,10 @@ class Views:
         self._interpreter = self.new_interpreter()
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self.scripts = Scripts()
+        self.cached_key = CachedKey(
+            context, lambda _: None, now_ms=0, interpreter=self._interpreter, find_script=self.scripts.get,
+            is_partial=True,
+        )  # fmt: skip
 
     def new_interpreter(self) -> Interpreter:
         """Returns an interpreter for long runs. A paused script occupies it, so other scripts cannot share it."""

@@ -14,7 +14,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.long_runs import Abandoned, NeedsLongRun
-from mufakat_server.services.redis.replies import NO_ARRAY, RedisError, encode, encode_in_pieces
+from mufakat_server.services.redis.replies import NO_ARRAY, RedisError, encode, encode_in_pieces, encode_short
 from mufakat_server.services.redis.staged_change import NotUpgraded, RowNotRead, TooMuchWork
 from mufakat_server.services.redis.staging import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChanges
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, find
@@ -139,8 +139,10 @@ class Batch:
             if request.is_transaction:
                 return self._run_transaction(request)
             reply = _run_command(staged, request.commands[position])
-            if type(reply) is int or type(reply) is str or reply is None:
-                return [encode(reply, request.protocol)]
+            if encoded := encode_short(reply, request.protocol):
+                if len(encoded) >= BYTES_PER_STEP:
+                    staged.spend(len(encoded) // BYTES_PER_STEP)
+                return [encoded]
             return [self._outcome(encode_in_pieces(reply, request.protocol))]
         except (NeedsLongRun, NotUpgraded, RowNotRead, Abandoned):
             raise

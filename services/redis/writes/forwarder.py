@@ -58,6 +58,7 @@ class Forwarder:
         node = self._node = context.nodes[GROUP]
         self._receiver: Receiver = context.parts[Receiver]
         self._optimistic = OptimisticWriter(context, self._queue)
+        self._loop = asyncio.get_running_loop()
         self._numbers = count(1)
         self._queued: deque[Pending] = deque()
         self._sent: dict[int, Pending] = {}
@@ -81,7 +82,7 @@ class Forwarder:
         commands, the remaining commands did not run. Only a transaction with watched keys may get no outcome.
         """
         request.number = next(self._numbers)
-        pending = Pending(request, asyncio.get_running_loop().create_future(), on_done, self._node.now_ms())
+        pending = Pending(request, self._loop.create_future(), on_done, self._node.now_ms())
         if self._context.starting:
             self._context.background.start("wait for the start", self._queue_once_started(pending))
         else:
@@ -207,8 +208,9 @@ class Forwarder:
             applied, grant = self._applied.popleft(), context.parts[Coherence].grant
             for key in applied.keys:
                 grant(key, applied.replied.index)
+            served = context.metrics.served
             for pending, reply in applied.answers:
-                context.metrics.served.cache_writes += reply.changes
+                served.cache_writes += reply.changes
                 pending.answer(context, applied.replied, reply)
 
     # Failures

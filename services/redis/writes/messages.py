@@ -125,8 +125,8 @@ def outcomes_of(reply: Reply, pieces: Sequence[bytes], *, is_transaction: bool) 
             pieces = pieces[each:]
         elif is_raw:
             outcomes.append(Encoded([each]))
-        elif each[:1] == b"-":
-            outcomes.append(RedisError(each[1:-2].decode()))
+        elif each in _CONSTANTS:
+            outcomes.append(_CONSTANTS[each])
         else:
-            outcomes.append(_CONSTANTS[each] if each in _CONSTANTS else bytearray(each))
+            outcomes.append(RedisError(each[1:-2].decode()) if each[:1] == b"-" else bytearray(each))
     return outcomes
