@@ -5,7 +5,8 @@
 Three nodes run in the simulation (`services.simulation`), so the counts are the same in every run and on every host.
 Functions of this project and of packages such as aiohttp count when a node runs them. The standard library is
 excluded because the simulation also calls it. If a commit is given, its counts are printed for comparison.
-tests/test_calls.py checks the counts against `CEILINGS`.
+tests/test_calls.py checks the counts against `CEILINGS`, except for the BullMQ job, which needs Node.js and Redis.
+Lua code and compiled code do not count.
 """
 
 import asyncio
@@ -15,13 +16,16 @@ import os
 import statistics
 import subprocess
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from bench.checkout import HERE, code_path, programs, temporary_worktree
+from bench.systems import bullmq, redis
+from bench.systems.programs import Missing
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.replicated.envelope import Command, propose
@@ -40,10 +44,14 @@ REST_US = 8_000
 PAUSE_SECONDS = 0.0137
 #: Time for the nodes to finish their one-time startup messages.
 SETTLED_SECONDS = 10.0
+REDIS_PORT = 6379
+#: Number of keys, fields or members that the Redis commands use, as in `bench.redis_benchmark`.
+ELEMENTS = 1000
 
 ONE_WRITE = "one write"
 FURTHER_WRITE = "each further write at once"
 FURTHER_CACHE_WRITE = "the same of the cache"
+BULLMQ_JOB = "BullMQ job"
 
 #: Path and body of each HTTP request type. `%d` is replaced by a unique number.
 REQUESTS = {
@@ -53,6 +61,14 @@ REQUESTS = {
     "cache hit": ("/cache/get", '{"key":"put"}'),
     "cache miss": ("/cache/get", '{"key":"none-%d"}'),
 }
+
+#: Each write changes an element that exists. `{number}` is different in each command.
+REDIS_WRITES = {
+    "SET": "SET key:{element} {number}",
+    "HSET": "HSET hash field:{element} {number}",
+    "ZADD": "ZADD ranking {number} member:{element}",
+}
+REDIS_READS = {"HGET": "HGET hash field:{element}"}
 
 _NOT_COUNTED = sys.stdlib_module_names | {"bench", "__main__"}
 
@@ -66,6 +82,14 @@ CEILINGS = {
     "cache write": 631,
     "cache hit": 35,
     "cache miss": 389,
+    "SET": 732,
+    "each further SET": 67,
+    "HSET": 855,
+    "each further HSET": 103,
+    "ZADD": 994,
+    "each further ZADD": 242,
+    "HGET": 120,
+    BULLMQ_JOB: 4476,
 }
 
 
@@ -99,16 +123,16 @@ def count(world: World, process: Process, make_work: Callable[[], Coroutine[Any,
         world.sleep(PAUSE_SECONDS)
         calls = Calls(world)
         with calls.counting():
-            task = process.start(make_work(), "work")
-            world.loop.run_while(partial(_goes_on, task), 10_000_000)
-            world.loop.run_for(REST_US)
-        task.result()
+            _run(world, process, make_work())
         costs.append(calls.total)
     return statistics.median(costs)
 
 
-def _goes_on(task: asyncio.Task[None]) -> bool:
-    return not task.done()
+def _run(world: World, process: Process, work: Coroutine[Any, Any, None]) -> None:
+    task = process.start(work, "work")
+    world.loop.run_while(lambda: not task.done(), 10_000_000)
+    world.loop.run_for(REST_US)
+    task.result()
 
 
 def count_writes() -> dict[str, float]:
@@ -173,12 +197,91 @@ class Client:
         assert answer.startswith(b"HTTP/1.1 200 "), answer
 
 
+class RedisClient:
+    """A connection to the Redis port of the cache's leader."""
+
+    def __init__(self, world: World) -> None:
+        leader = world.leader("cache")
+        assert leader is not None
+        self.process = world.new_client()
+        self._host = leader.host.address
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    async def ask(self, commands: Sequence[bytes]) -> bytes:
+        """Sends the encoded commands as one pipeline, and returns the last reply."""
+        if self._streams is None:
+            self._streams = await asyncio.open_connection(self._host, REDIS_PORT)
+        reader, writer = self._streams
+        writer.write(b"".join(commands))
+        reply = received = b""
+        for _ in commands:
+            while not (end := redis.answer_length(received)):
+                assert not reader.at_eof()
+                received += await reader.read(1 << 16)
+            reply, received = received[:end], received[end:]
+            assert not reply.startswith((b"-", b"$-1")), reply
+        return reply
+
+
+@contextmanager
+def _redis_world() -> Iterator[tuple[World, RedisClient]]:
+    with (
+        # A script that has used much CPU time pauses, so the counts would depend on the host.
+        patch("time.thread_time", lambda: 0.0),
+        mufakat_world(seed=1, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world,
+    ):
+        world.sleep(SETTLED_SECONDS)
+        yield world, RedisClient(world)
+
+
+def count_redis_commands() -> dict[str, float]:
+    """Returns the calls for a single Redis command, and for each further write in a pipeline."""
+    found = {}
+    # The factor scatters the elements and scores, and any `ELEMENTS` consecutive numbers cover all elements.
+    numbers = (index * 2_654_435_761 % 10**9 for index in itertools.count())
+    with _redis_world() as (world, client):
+
+        async def send(template: str, commands: int) -> None:
+            chosen = itertools.islice(numbers, commands)
+            lines = [template.format(number=number, element=number % ELEMENTS) for number in chosen]
+            await client.ask([redis.command(*line.encode().split()) for line in lines])
+
+        for name, template in REDIS_WRITES.items():
+            _run(world, client.process, send(template, ELEMENTS))
+            found[name] = count(world, client.process, partial(send, template, 1))
+            many = count(world, client.process, partial(send, template, 1 + BATCH))
+            found[f"each further {name}"] = (many - found[name]) / BATCH
+        for name, template in REDIS_READS.items():
+            found[name] = count(world, client.process, partial(send, template, 1))
+    return found
+
+
+def count_job() -> dict[str, float]:
+    """Returns the calls to add and process one job, by replaying BullMQ's commands. Each command has its own commit.
+    """
+    try:
+        recorded = iter(bullmq.record(SAMPLES))
+    except Missing as error:
+        print(f"The {BULLMQ_JOB} is not counted: {error}", file=sys.stderr)
+        return {}
+    with _redis_world() as (world, client):
+
+        async def replay() -> None:
+            replies = [await client.ask([command]) for command in next(recorded)]
+            # BullMQ's scripts report failures as numbers. After a success, the last reply has the next job's data.
+            assert b'{"to":' in replies[-1], replies
+
+        _run(world, client.process, replay())
+        return {BULLMQ_JOB: count(world, client.process, replay)}
+
+
 def count_all() -> dict[str, float]:
-    return {**count_writes(), **count_requests()}
+    """Returns all counts that need no other program."""
+    return {**count_writes(), **count_requests(), **count_redis_commands()}
 
 
 def count_in(checkout: Path) -> dict[str, float]:
-    """Runs `count_all` in a subprocess, with the copy of this module that `checkout` has."""
+    """Counts in a subprocess, with the copy of this module that `checkout` has."""
     done = subprocess.run(
         [str(programs(checkout) / "python"), "-m", "bench.calls", "--inside"],
         cwd=checkout, env={**os.environ, "PYTHONPATH": code_path(checkout)}, check=True, stdout=subprocess.PIPE,
@@ -190,7 +293,7 @@ def count_in(checkout: Path) -> dict[str, float]:
 
 def main(arguments: list[str]) -> int:
     if arguments == ["--inside"]:
-        print(json.dumps(count_all()))
+        print(json.dumps(count_all() | count_job()))
         return 0
     ours = count_in(HERE)
     others = {}
@@ -198,7 +301,7 @@ def main(arguments: list[str]) -> int:
         with temporary_worktree(arguments[0]) as base:
             others = count_in(base)
     for kind, calls in ours.items():
-        beside = f", before {others[kind]:7.1f}, ratio {others[kind] / calls:.3f}" if others else ""
+        beside = f", before {others[kind]:7.1f}, ratio {others[kind] / calls:.3f}" if kind in others else ""
         print(f"{kind:26}: {calls:7.1f} calls of Python functions (ceiling {CEILINGS[kind]}){beside}")
     return int(any(calls > CEILINGS[kind] for kind, calls in ours.items()))
 
