@@ -46,8 +46,9 @@ class Intent(Struct):
                 change = changes[name] = replace(change, is_claim=True)
             own = BOOKKEEPING
             if isinstance(value, Draft):
-                drains |= value.value.count < count
-                if _is_backlog(value.value, count, context):
+                count_after = value.value.count
+                drains |= count_after < count
+                if 0 < count < count_after and _is_backlog(value.value, context):
                     own = ENQUEUING
             elif change.ttl_ms in (None, KEEP_EXPIRY):
                 if self.has_collections:
@@ -55,7 +56,8 @@ class Intent(Struct):
                     changes[name] = replace(change, is_pinned=True)
                 elif change.ttl_ms is None:
                     own = STORING
-            purpose = min(purpose, own)
+            if own < purpose:
+                purpose = own
         return DRAINING if drains else ENQUEUING if self.enqueues else purpose
 
 
@@ -67,10 +69,10 @@ def room_for_deliveries(context: NodeContext) -> int:
     return max(free, bytes_max // RESERVE_DIVISOR // READS_PER_RESERVE)
 
 
-def _is_backlog(value: Collection, count_before: int, context: NodeContext) -> bool:
-    """Returns True for a list that had elements and got more, and for a growing collection that is too large to be
-    the records of workers. A list that was empty may carry a reply to a new worker."""
-    if not 0 < count_before < value.count or value.kind == STREAM:
-        return False
+def _is_backlog(value: Collection, context: NodeContext) -> bool:
+    """Takes a collection that had elements and got more; a list that was empty may carry a reply to a new worker.
+    Returns True for a list, and for a collection that is too large to be the records of workers."""
+    if value.kind in (LIST, STREAM):
+        return value.kind == LIST
     bytes_max: int = context.parts[Coherence].machine.limits.in_force["bytes_max"]
-    return value.kind == LIST or len(value) > bytes_max // RESERVE_DIVISOR
+    return len(value) > bytes_max // RESERVE_DIVISOR

@@ -8,7 +8,7 @@ from mufakat_server.services.redis.replies import RedisError
 #: The names of this many keys of at most this length are memoized. Most keys are used repeatedly.
 NAMES_MAX, MEMOIZED_BYTES_MAX = 16_384, 256
 
-_memoized_name = lru_cache(NAMES_MAX)(name_in)
+memoized_name = lru_cache(NAMES_MAX)(name_in)
 
 
 def name_of(key: bytes, bytes_max: int, database: int) -> str:
@@ -19,4 +19,4 @@ def name_of(key: bytes, bytes_max: int, database: int) -> str:
             f"ERR the key has {size} bytes; the limit is {bytes_max} (raise MUFAKAT_CACHE_KEY_BYTES_MAX, or "
             "MUFAKAT_NAME_BYTES_MAX until all cache nodes are upgraded)"
         )
-    return _memoized_name(database, key) if size <= MEMOIZED_BYTES_MAX else name_in(database, key)
+    return memoized_name(database, key) if size <= MEMOIZED_BYTES_MAX else name_in(database, key)

@@ -37,8 +37,9 @@ from mufakat_server.services.redis.errors import wrong_type
 from mufakat_server.services.redis.expiries import StoredTtl
 from mufakat_server.services.redis.intents import Intent
 from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
-from mufakat_server.services.redis.names import name_of
+from mufakat_server.services.redis.names import MEMOIZED_BYTES_MAX, memoized_name, name_of
 from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.savepoints import Savepoints
 from mufakat_server.services.redis.staged_change import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
 from mufakat_server.services.redis.values import from_json, to_json
 
@@ -49,9 +50,6 @@ BYTES_PER_STEP = 32
 SLICE_STEPS = 100_000
 #: The version that is reported for a key that this batch has already changed. No stored row has this version.
 CHANGED = -1
-
-#: A savepoint: its depth, the number of messages, and the number of changes so far.
-Mark = tuple[int, int, int]
 
 
 class ScriptRunner(Protocol):
@@ -71,7 +69,7 @@ class ScriptRunner(Protocol):
     def check(self, staged: "StagedChanges", text: bytes) -> None: ...
 
 
-class StagedChanges:
+class StagedChanges(Savepoints):
     """The uncommitted changes of one batch of commands, on top of the stored rows.
 
     Args:
@@ -82,6 +80,14 @@ class StagedChanges:
         is_partial: commands that need this node's whole copy of the cache, such as `KEYS`, raise `RowNotRead`. Set
             it if that copy may be outdated and the caller will not rerun the commands once it has caught up.
     """
+
+    # Without slots, CPython accesses the attributes of an object more slowly if there are more than 30.
+    __slots__ = (
+        "_bytes", "_bytes_max", "_find", "_find_script", "_is_partial", "_is_upgraded", "_loaded_before",
+        "_pause_steps", "call", "commands", "context", "database", "intent", "interpreter", "limits", "loaded",
+        "long_run", "misses_script", "names", "now_ms", "on_listing", "on_use", "purpose", "reads_replica",
+        "script_steps", "steps", "versions", "wall_ms", "will_be_pinned", "work_steps",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -94,6 +100,7 @@ class StagedChanges:
         is_upgraded: bool = True,
         is_partial: bool = False,
     ) -> None:
+        super().__init__()
         self.context = context
         self._find = find
         self.now_ms = now_ms
@@ -112,9 +119,6 @@ class StagedChanges:
         self.on_listing: Callable[[Listing], None] | None = None
         #: Returns True for a key that an earlier batch pins, if that batch is not applied yet.
         self.will_be_pinned: Callable[[str], bool] | None = None
-        #: Changes of all commands, by key.
-        self.changes: dict[str, StagedChange] = {}
-        self.messages: list[Message] = []
         #: Scripts that the batch loads, by digest. The entry `"": FLUSH` stands for `SCRIPT FLUSH`.
         self.loaded: dict[str, bytes | None] = {}
         #: Number of commands in the batch, and their total cost in steps.
@@ -135,17 +139,15 @@ class StagedChanges:
         #: Whether the command needed a script that this node does not know, and whether it called `replica()`.
         self.misses_script = self.reads_replica = False
         self.intent = Intent()
-        #: The undo log has the previous change of each changed key: since `begin`, and since each open savepoint.
-        self._undo_log: list[dict[str, StagedChange | None]] = [{}]
-        self._changes_count = 0
         self._loaded_before = self.loaded
-        self._first_mark: Mark = 0, 0, 0
 
     def name(self, key: bytes) -> str:
         """Returns the cache key for a Redis key, and checks that the client may access it. Every read and write calls
         this method, so keys that a script or a `SORT` pattern computes are checked too."""
         if self.call is not None and self.call.is_limited:
             self.call.check_key(key)
+        if MEMOIZED_BYTES_MAX >= len(key) <= self.limits.key_bytes:
+            return memoized_name(self.database, key)
         return name_of(key, self.limits.key_bytes, self.database)
 
     @property
@@ -160,7 +162,7 @@ class StagedChanges:
         finally:
             self.database = before
 
-    # Commands and savepoints
+    # Commands
 
     def begin(self) -> None:
         """Starts the next command, transaction or script."""
@@ -169,51 +171,18 @@ class StagedChanges:
         self._pause_steps = SLICE_STEPS
         self.misses_script = self.reads_replica = False
         self.intent = Intent()
-        self._undo_log, self._loaded_before = [{}], self.loaded
-        self._first_mark = 0, len(self.messages), 0
+        self._undo_log, self._loaded_before, self._messages_before = [{}], self.loaded, len(self.messages)
 
-    def mark(self, depth: int = 2) -> Mark:
-        """Returns a savepoint for `undo`, and closes the savepoints of this depth or more. A command of a transaction
-        has depth 1, and a call of a script has depth 2. Two savepoints are equal if nothing changed between them."""
-        self._close(depth)
-        self._undo_log += [{} for _ in range(len(self._undo_log), depth + 1)]
-        return depth, len(self.messages), self._changes_count
-
-    def _close(self, depth: int) -> None:
-        log = self._undo_log
-        while len(log) > depth:
-            newer = log.pop()
-            if log[-1]:
-                log[-1].update({name: before for name, before in newer.items() if name not in log[-1]})
-            else:
-                log[-1] = newer
-
-    def changed_names(self) -> KeysView[str]:
-        """Returns the keys that the command has changed. Call this when it has ended."""
-        if len(self._undo_log) > 1:
-            self._close(1)
-        return self._undo_log[0].keys()
-
-    def undo(self, mark: Mark | None = None) -> None:
-        """Undoes the changes since `mark`, or since `begin`."""
-        depth, messages, _ = mark or self._first_mark
-        self._close(depth + 1)
-        for name, before in self._undo_log.pop().items():
-            if before is None:
-                del self.changes[name]
-            else:
-                self.changes[name] = before
-        self._undo_log.append({})
-        del self.messages[messages:]
-
-    def accept(self) -> None:
-        """Adds the current command to the batch."""
+    def accept(self) -> KeysView[str]:
+        """Adds the current command to the batch, and returns the keys that it has changed."""
         changed = self.changed_names()
         self.commands += 1
-        self.steps += max(self.script_steps, self.work_steps)
+        self.steps += self.work_steps if self.work_steps > self.script_steps else self.script_steps
         if changed:
             names = changed if self.long_run is None else self.long_run.paced(changed)
-            self.purpose = min(self.purpose, self.intent.conclude(self.changes, names, self.context))
+            if (purpose := self.intent.conclude(self.changes, names, self.context)) < self.purpose:
+                self.purpose = purpose
+        return changed
 
     def reject(self) -> None:
         """Discards the current command: undoes everything since `begin`."""
@@ -241,7 +210,8 @@ class StagedChanges:
         self._bytes += count
         if self._bytes > self._bytes_max:
             raise self._too_much("command_bytes", "bytes")
-        self.spend(count // BYTES_PER_STEP)
+        if count >= BYTES_PER_STEP:
+            self.spend(count // BYTES_PER_STEP)
 
     def _too_much(self, limit: str, things: str) -> TooMuchWork:
         what = f"one command, transaction or script uses too many {things}"
@@ -275,7 +245,7 @@ class StagedChanges:
         """Returns the stored value (JSON or a collection), or None if the key is missing."""
         name = self.name(key)
         change = self.changes.get(name)
-        if change is not None and (value := change.value) != KEEP_VALUE:
+        if change is not None and (type(value := change.value) is Draft or value != KEEP_VALUE):
             self.versions.setdefault(name, CHANGED)
             self.spend(ELEMENT_STEPS)
             return value.value if isinstance(value, Draft) else value
@@ -370,7 +340,7 @@ class StagedChanges:
             # The next batch predicts the new expiry from this row, so the commit must check its version.
             self._row(name)
         is_claim = before is not None and before.is_claim and isinstance(stored, bytes) and before.value == stored
-        self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned, is_claim=is_claim))
+        self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned, None, is_claim))
 
     def edit(self, key: bytes, value: bytes) -> None:
         """Replaces the value of a key, and keeps its expiry and tags."""
@@ -468,9 +438,7 @@ class StagedChanges:
 
     def _change(self, name: str, change: StagedChange) -> None:
         self._use(name)
-        self._undo_log[-1].setdefault(name, self.changes.get(name))
-        self._changes_count += 1
-        self.changes[name] = change
+        self._record(name, change)
 
     def _row(self, name: str) -> Row | None:
         self._use(name)

@@ -48,9 +48,10 @@ def getrange(staged: StagedChanges, arguments: Arguments) -> Any:
 
 def options_of_set(arguments: Arguments) -> dict[str, bytes]:
     """Parses the options of `SET`. Raises `RedisError` if they are invalid or conflict."""
-    given = options(arguments[3:], flags="NX XX GET KEEPTTL", valued=f"{' '.join(EXPIRIES)} IFEQ IFNE")
-    one_of(given, "KEEPTTL", *EXPIRIES)
-    one_of(given, "NX", "XX", "IFEQ", "IFNE")
+    given = options(arguments[3:], flags="NX XX GET KEEPTTL", valued="EX PX EXAT PXAT IFEQ IFNE")
+    if len(given) > 1:
+        one_of(given, "KEEPTTL", *EXPIRIES)
+        one_of(given, "NX", "XX", "IFEQ", "IFNE")
     return given
 
 
@@ -66,13 +67,7 @@ def set_value(staged: StagedChanges, arguments: Arguments) -> Any:
     # `NX` and `XX` accept a key of any type.
     needs_value = "GET" in given or condition.startswith("IF")
     before = staged.get(key) if needs_value else staged.stored(key) if condition else None
-    holds = {
-        "": True,
-        "NX": before is None,
-        "XX": before is not None,
-        "IFEQ": before is not None and before == given.get("IFEQ"),
-        "IFNE": before is None or before != given.get("IFNE"),
-    }[condition]
+    holds = not condition or _holds(condition, before, given[condition])
     if holds:
         if condition == "NX" and ttl_ms is None:
             staged.intent.missing[staged.name(key)] = None
@@ -80,6 +75,12 @@ def set_value(staged: StagedChanges, arguments: Arguments) -> Any:
     if "GET" in given:
         return before
     return OK if holds else None
+
+
+def _holds(condition: str, before: object, operand: bytes) -> bool:
+    if condition in ("NX", "XX"):
+        return (before is None) == (condition == "NX")
+    return (before == operand) == (condition == "IFEQ")
 
 
 @data("setnx", 3, writes=True)

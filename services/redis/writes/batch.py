@@ -80,27 +80,29 @@ class Batch:
 
     def add(self, job: Job, is_blocked: Callable[[StagedChanges], bool] | None = None) -> Verdict:
         """Runs the commands of a request until the batch is full or a command cannot run now."""
-        request, staged, reply, verdict = job.request, self.staged, Reply(job.request.number), Verdict.RAN
+        request, staged, reply = job.request, self.staged, Reply(job.request.number)
         call = self._clients.get((request.address, request.token)) or self._client_of(request)
+        obstacle: Verdict | None = None
         for position in range(1 if request.is_transaction or job.preset is not None else len(request.commands)):
             staged.begin()
             staged.call, staged.database = call, request.database
             try:
                 outcomes = self._run(job, position)
-                verdict = Verdict.BLOCKED if is_blocked is not None and is_blocked(staged) else Verdict.RAN
+                if is_blocked is not None and is_blocked(staged):
+                    obstacle = Verdict.BLOCKED
             except NeedsLongRun:
-                verdict = Verdict.LONG
+                obstacle = Verdict.LONG
             except (NotUpgraded, RowNotRead):
-                verdict = Verdict.UNSUPPORTED
-            if verdict is Verdict.RAN:
+                obstacle = Verdict.UNSUPPORTED
+            if obstacle is None:
                 self._accept(request, position, reply, outcomes)
             else:
                 staged.reject()
             self._is_full = staged.commands >= self._commands_max or staged.steps > SLICE_STEPS
-            if verdict is not Verdict.RAN or self._is_full:
+            if obstacle is not None or self._is_full:
                 break
-        if verdict is not Verdict.RAN and not reply.outcomes:
-            return verdict
+        if obstacle is not None and not reply.outcomes:
+            return obstacle
         self.jobs.append(job)
         self.replies.append(reply)
         return Verdict.RAN
@@ -114,8 +116,7 @@ class Batch:
 
     def _accept(self, request: Request, position: int, reply: Reply, outcomes: list[bytes | int]) -> None:
         staged = self.staged
-        staged.accept()
-        changed = staged.changed_names()
+        changed = staged.accept()
         reply.outcomes += outcomes
         reply.changes += len(changed)
         if request.is_tracked:

@@ -65,7 +65,7 @@ async def test_a_read_uses_the_database_protocol_and_transaction_of_its_client(c
 
 async def test_the_metrics_count_each_hit_once(redis, client):
     await client("HSET", "k", "f", "v")
-    metrics = redis.cluster.contexts["node1"].metrics
+    metrics = redis.cluster.hosts["node1"].metrics
     await client("HGET", "k", "f")
     await client.together(*[("HGET", "k", "f")] * 300)
     assert metrics.served.cache_reads == metrics.cache_hit_total.labels().value == 301

@@ -14,9 +14,9 @@ BUGS = (
     ),
     Bug(
         "redis_lock_is_taken_from_its_holder",
-        "services.redis.commands.strings:set_value",
-        '"NX": before is None',
-        '"NX": True',
+        "services.redis.commands.strings:_holds",
+        '(before is None) == (condition == "NX")',
+        'before is not None or condition == "NX"',
         group="cache",
         symptom="two clients hold one lock",
     ),
