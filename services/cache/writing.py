@@ -169,9 +169,7 @@ def _on_result(context: NodeContext, command: Any, answer: dict[str, Any]) -> di
             keys = [command.key]
         context.metrics.served.cache_writes += len(keys)
         if answer.get("state") == M:
-            coherence = context.parts[Coherence]
-            for key in keys:
-                coherence.grant(key, answer["version"])
+            context.parts[Coherence].grant_all(keys, answer["version"])
     elif answer["reason"] == "lease_lost":
         context.metrics.cache_leases_lost_total.add()
     return answer

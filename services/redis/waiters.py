@@ -234,7 +234,9 @@ class Waiters:
         self._examine([name])
 
     def _on_transitions(self, transitions: Iterable[Transition]) -> None:
-        self._examine(each.key for each in transitions if each.version_after != each.version_before)
+        for each in transitions:
+            if each.key in self._queues and each.version_after != each.version_before:
+                self._examine((each.key,))
 
     def _on_subscriptions(self, command: SetSubscriptions) -> None:
         self._examine(name.partition(b"\0")[0].decode() for kind, name, _ in command.items if kind == BLOCKED)

@@ -14,7 +14,6 @@ resume at another node.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from operator import attrgetter
 from typing import Literal
 
 from msgspec import Struct
@@ -53,8 +52,6 @@ Position = tuple[int, int]
 LAST_NUMBER = 2**63 - 1
 
 GapReason = Literal["slow", "history", "snapshot", "future"]
-
-_KEY_OF = attrgetter("key")
 
 
 class Change(Struct, frozen=True, gc=False):
@@ -161,8 +158,9 @@ class Changes:
     def __init__(self, node: RaftNode, gaps: Counter) -> None:
         self._node = node
         self._gaps = gaps
-        #: Recent changes. Each item is a *run* from one log entry: `(number of the first change, changes)`.
-        self._history: deque[tuple[int, Sequence[Transition]]] = deque()
+        #: Recent changes. Each item is a *run* from one log entry: `(number of the first change, changes, total
+        #: length of their keys)`.
+        self._history: deque[tuple[int, Sequence[Transition], int]] = deque()
         self._history_changes = self._history_characters = 0
         #: The history contains every change after this position.
         self._kept_after: Position = (node.status().applied_index, LAST_NUMBER)
@@ -204,7 +202,7 @@ class Changes:
         if since is not None and since < self._kept_after:
             self._lose(watcher, now, "history")
         elif since is not None and since < now:
-            for number, transitions in self._history:
+            for number, transitions, _ in self._history:
                 for change in _changes(number, transitions, watcher.wants):
                     self._offer(watcher, change)
             watcher.offered = max(since, self._last)
@@ -272,9 +270,12 @@ class Changes:
         index, number = self._last
         number = number + 1 if transitions[0].index == index else 0
         self._last = transitions[0].index, number + len(transitions) - 1
-        self._history.append((number, transitions))
+        characters = 0
+        for transition in transitions:
+            characters += len(transition.key)
+        self._history.append((number, transitions, characters))
         self._history_changes += len(transitions)
-        self._history_characters += sum(map(len, map(_KEY_OF, transitions)))
+        self._history_characters += characters
         self._forget_oldest()
         if self._count:
             self._queue([*_changes(number, transitions, self._is_watched)])
@@ -282,15 +283,15 @@ class Changes:
     def _forget_oldest(self) -> None:
         """Trims the history to its limits. A run stays in memory until all its changes are too old."""
         while (past := self._history_changes - HISTORY_MAX) > 0 or self._history_characters > KEY_CHARACTERS_MAX:
-            number, oldest = self._history[0]
-            if self._history_characters > KEY_CHARACTERS_MAX:
+            number, oldest, characters = self._history[0]
+            if past > len(oldest) or self._history_characters > KEY_CHARACTERS_MAX:
                 past = len(oldest)
-            self._kept_after = oldest[0].index, number + min(past, len(oldest)) - 1
+            self._kept_after = oldest[0].index, number + past - 1
             if past < len(oldest):
                 return
             self._history.popleft()
             self._history_changes -= len(oldest)
-            self._history_characters -= sum(map(len, map(_KEY_OF, oldest)))
+            self._history_characters -= characters
 
     def _queue(self, changes: Sequence[Change]) -> None:
         """Queues the changes for `_deliver`. If the queue overflows, all watchers get a gap instead."""

@@ -13,7 +13,7 @@ with no `await` in between. `services.cache.local.lines` limits the number of li
 """
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from mufakat_server.common.config import Settings
 from mufakat_server.common.metrics import Metrics
@@ -90,14 +90,19 @@ class Coherence:
 
     def grant(self, key: str, version: int) -> None:
         """Lets this node serve `version` of `key`. Call this when the node's own write or fill has completed."""
-        line = self._node.machine.inner.line(key)
-        if line is None or line.version != version:
-            return
-        size = line.counted_bytes + CACHED_RESPONSES * min(len(line.value), CACHED_RESPONSE_BYTES_MAX)
-        if not isinstance(line.value, bytes):
+        self.grant_all((key,), version)
+
+    def grant_all(self, keys: Iterable[str], version: int) -> None:
+        find, held = self._node.machine.inner.line, self._held
+        for key in keys:
+            line = find(key)
+            if line is None or line.version != version:
+                continue
+            size = len(line.value)
+            responses = CACHED_RESPONSES * (size if size < CACHED_RESPONSE_BYTES_MAX else CACHED_RESPONSE_BYTES_MAX)
             # Do not count a collection (such as a list). It is not copied, and it may exceed the whole size limit.
-            size -= len(line.value)
-        self._held.put(key, LocalLine(version, size))
+            uncounted = 0 if isinstance(line.value, bytes) else size
+            held.put(key, LocalLine(version, line.counted_bytes - uncounted + responses))
 
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
@@ -117,25 +122,31 @@ class Coherence:
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """Updates the metrics, local lines and recent removals after this node has applied an entry."""
-        find_held = self._held.find
+        find_held, before, after, counter, removed = self._held.find, None, None, None, []
         for transition in transitions:
-            key, before, after = transition.key, transition.before, transition.after
-            if before is not after:
-                state_before, state_after = before.state_of(self.node_id), after.state_of(self.node_id)
-                if state_before != state_after:
-                    self._counters[state_before, state_after].add()
-            is_rewritten = transition.version_after != transition.version_before
-            if find_held(key) is not None and (is_rewritten or after.state_of(self.node_id) == I):
-                self._held.drop(key)
+            if transition.before is not transition.after:
+                # Consecutive lines usually have the same holders.
+                if transition.before is not before or transition.after is not after:
+                    before, after = transition.before, transition.after
+                    counter = self._counters.get((before.state_of(self.node_id), after.state_of(self.node_id)))
+                if counter is not None:
+                    counter.add()
+            if find_held(transition.key) is not None and (
+                transition.version_after != transition.version_before or transition.after.state_of(self.node_id) == I
+            ):
+                self._held.drop(transition.key)
             if not transition.version_after:
-                self._remember_removed(key)
+                removed.append(hash(transition.key))
+        if removed:
+            self._remember_removed(removed)
 
-    def _remember_removed(self, key: str) -> None:
-        self._removed[hash(key)] = self._node.now_ms()
-        self._removed.move_to_end(hash(key))
-        if len(self._removed) > REMOVED_MAX:
-            _, removed_ms = self._removed.popitem(last=False)
-            self._all_removed_ms = max(self._all_removed_ms, removed_ms)
+    def _remember_removed(self, hashes: list[int]) -> None:
+        removed, now_ms = self._removed, self._node.now_ms()
+        for each in hashes:
+            removed[each] = now_ms
+            removed.move_to_end(each)
+            if len(removed) > REMOVED_MAX:
+                self._all_removed_ms = max(self._all_removed_ms, removed.popitem(last=False)[1])
 
     def on_restored(self) -> None:
         """Treats every missing key as just removed, because a snapshot does not show which keys were removed."""

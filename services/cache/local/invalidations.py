@@ -71,13 +71,18 @@ class Invalidations:
             return b""
 
     def on_transitions(self, transitions: Iterable[Transition]) -> None:
-        own = self._node.id
+        """Handles transitions of one entry."""
+        own, before, after = self._node.id, None, None
         for transition in transitions:
             if transition.cause in INVALIDATING:
-                for node, _ in transition.before.holders:
-                    if node != own:
-                        is_writer = transition.after.holders == ((node, M),)
-                        self._add_pending(transition.index, node, is_writer).append(transition.key)
+                # Consecutive lines usually have the same holders.
+                if transition.before is not before or transition.after is not after:
+                    before, after, stale = transition.before, transition.after, []
+                    for node, _ in before.holders:
+                        if node != own:
+                            stale.append(self._add_pending(transition.index, node, after.holders == ((node, M),)))
+                for keys in stale:
+                    keys.append(transition.key)
 
     def on_invalidated(self, invalidated: Invalidated) -> None:
         self.on_barrier((invalidated.index, invalidated.holders))

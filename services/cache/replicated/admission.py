@@ -42,12 +42,14 @@ class Usage(Struct, array_like=True):
     bytes: list[int] = field(default_factory=_zeros)
     tags: list[int] = field(default_factory=_zeros)
 
-    def add(self, line: Line, sign: int = 1) -> None:
-        category = line.category
+    def add(self, line: Line, sign: int = 1) -> int:
+        """Returns the number of bytes that were added."""
+        category, size = line.category, sign * line.counted_bytes
         self.lines[category] += sign
-        self.bytes[category] += sign * line.counted_bytes
+        self.bytes[category] += size
         if line.tags:
             self.tags[category] += sign * len(line.tags)
+        return size
 
     def total(self, selected: tuple[bool, ...]) -> list[int]:
         """Returns the lines, bytes and tags of the selected categories."""

@@ -5,6 +5,7 @@ from operator import itemgetter
 from sys import intern
 from typing import Any
 
+from mufakat_server.common.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.admitting import AdmittingStore
 from mufakat_server.services.cache.replicated.collection import Collection
@@ -14,7 +15,6 @@ from mufakat_server.services.cache.replicated.commands import (
     KEEP_VALUE,
     MOVED,
     TRANSIENT,
-    Change,
     Commit,
     Edit,
     SetClocks,
@@ -28,10 +28,13 @@ from mufakat_server.services.cache.replicated.open_commit import Removed, Writte
 from mufakat_server.services.cache.replicated.policies import (
     CLAIMED,
     CLAIMED_BYTES_MAX,
+    EXPIRING,
     LOCK,
     PERMANENT,
+    PERMANENT_CATEGORIES,
+    PINNED,
+    PINNED_EXPIRING,
     PLAIN,
-    basic_category,
 )
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
@@ -45,6 +48,8 @@ BARRIER_TOPIC = "cache.barrier"
 PINNED_FOREVER_SINCE = 8
 #: The cost of a splice (an edit of a Redis collection): `SPLICE_WORK`, plus 1 per `ELEMENTS_PER_WORK` elements.
 SPLICE_WORK, ELEMENTS_PER_WORK = 2, 32
+
+_KEY = itemgetter(0)
 
 
 class CommitStore(AdmittingStore):
@@ -69,10 +74,13 @@ class CommitStore(AdmittingStore):
 
     def _conflict(self, context: ApplyContext, command: Commit) -> dict[str, Any] | None:
         """Returns the rejection of a commit whose reads are outdated, or None."""
-        context.spend(len(command.versions))
-        for key, version in sorted(command.versions):
-            line = self._live(context, key)
-            if version != version_of(line):
+        context.work += len(command.versions)
+        parts, pinned = self._lines.parts, self._pinned
+        for key, version in sorted(command.versions, key=_KEY):
+            line = pinned.get(key) or parts[hash(key) & PART_MASK].get(key)
+            if line is not None and (line.expires_at is not None or line.tags):
+                line = self._live(context, key)
+            if version != (0 if line is None else line.version):
                 return mismatch(key, line)
             if command.absent_since and line is None and self.may_have_existed(key, command.absent_since):
                 return mismatch(key, line)
@@ -88,7 +96,14 @@ class CommitStore(AdmittingStore):
         return self._removals.may_have_existed(key, after_index)
 
     def _commit(self, context: ApplyContext, command: Commit) -> dict[str, Any]:
-        rows = {key: self._live(context, key) for key, *_ in command.changes}
+        parts, pinned, rows, found = self._lines.parts, self._pinned, {}, []
+        for change in command.changes:
+            key = change[0]
+            line = parts[hash(key) & PART_MASK].get(key) or pinned.get(key)
+            if line is not None and (line.expires_at is not None or line.tags):
+                line = self._live(context, key)
+            rows[key] = line
+            found.append(line is not None)
         edited = {}
         for edit in command.edits:
             base = None if edit[2] is None else self._live(context, edit[2])
@@ -97,7 +112,8 @@ class CommitStore(AdmittingStore):
         refusal = self._refusal(context, rows, written, DRAINING if command.uses_reserve else command.purpose)
         if refusal is not None:
             return refusal
-        invalidated = self._store(context, command.node, written, removed)
+        if invalidated := self._store(context, command.node, written, removed):
+            found = [rows[key] is not None or key in invalidated for key, *_ in command.changes]
         if command.messages:
             context.spend(len(command.messages))
             context.events.append((MESSAGES_TOPIC, command.messages))
@@ -105,7 +121,6 @@ class CommitStore(AdmittingStore):
             replied = Replied(context.index, context.time_ms, (command.replies,))
             self.replies.add(command.node, replied, command.seen_index)
             context.events.append((REPLIED_TOPIC, (command.node, replied, tuple(rows))))
-        found = [rows[key] is not None or key in invalidated for key, *_ in command.changes]
         return {"ok": True, "version": context.index, "state": M if written else I, "found": found}
 
     def _resolve(
@@ -118,18 +133,40 @@ class CommitStore(AdmittingStore):
         time_ms: int,
     ) -> tuple[list[Written], list[Removed]]:
         """Returns what the changes write and remove, sorted by key. `rows` has the current lines of their keys."""
-        sources, claimed = dict(command.copied_expiries), set(command.claimed)
+        sources = dict(command.copied_expiries) if command.copied_expiries else {}
+        claimed, wall_ms = {*command.claimed}, command.wall_ms
         written, removed = [], []
-        for change in sorted(command.changes, key=itemgetter(0)):
-            key = change[0]
-            source = find(sources[key]) if key in sources else None
-            each = self._changed(
-                context, change, rows[key], edited.get(key), source, time_ms, command.wall_ms, key in claimed
-            )
-            if each is not None:
-                written.append(each)
-            elif change[1] is None:
-                removed.append(Removed(key, change[2]))
+        value: bytes | Collection | None
+        for key, value, ttl_ms, tags, is_pinned in sorted(command.changes, key=_KEY):
+            line = rows[key]
+            if key in edited:
+                value = edited[key]
+            elif value is None:
+                removed.append(Removed(key, ttl_ms))
+                continue
+            elif value == KEEP_VALUE:
+                if line is None:
+                    continue
+                value, tags, is_pinned = line.value, line.tags, False
+            # The line whose expiry the change takes over.
+            source = expires_at = date_ms = None
+            if ttl_ms is not None or key in sources:
+                source = line if ttl_ms == KEEP_EXPIRY else find(sources[key]) if key in sources else None
+                if source is not None:
+                    expires_at, date_ms = self._expiry_of(source)
+                elif ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
+                    expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
+            is_claimed, is_lock = key in claimed and len(value) <= CLAIMED_BYTES_MAX, False
+            if not isinstance(value, bytes):
+                category = PINNED if expires_at is None else _expiring_category(source or line, is_claimed)
+            elif is_pinned or is_claimed or (line is not None and line.category >= CLAIMED):
+                category = self._string_category(context, value, line, source, expires_at, is_pinned, is_claimed)
+                is_lock = category == LOCK
+            else:
+                category = PERMANENT if expires_at is None else EXPIRING
+            if not wall_ms and category in PERMANENT_CATEGORIES:
+                category = PLAIN
+            written.append(Written(key, value, tuple(tags) if tags else (), expires_at, date_ms, category, is_lock))
         return written, removed
 
     def _store(self, context: ApplyContext, node: str, written: list[Written], removed: list[Removed]) -> set[str]:
@@ -139,73 +176,53 @@ class CommitStore(AdmittingStore):
             deleted = [each.key for each in removed]
             invalidated = self._invalidate_key_tags(context, [each.key for each in written], deleted)
         for gone in removed:
-            self._remove(context, gone.key, self._row(gone.key), "move" if gone.how == MOVED else "delete")
+            key = gone.key
+            if key in self._fill_leases.by_key:
+                self._end_lease(context, key)
+            if line := self._row(key):
+                self._drop(context, line, "move" if gone.how == MOVED else "delete")
             if gone.how in (TRANSIENT, MOVED) and context.version >= REMOVALS_SINCE:
-                self._removals.add(gone.key, context.index)
-                context.events.append((TRANSIENT_TOPIC, gone.key))
-        for each in written:
-            self._write(context, self._row(each.key), each, node)
+                self._removals.add(key, context.index)
+                context.events.append((TRANSIENT_TOPIC, key))
+        self._write(context, written, node)
         if self._is_over():
             self._make_room(context)
         return invalidated
 
-    def _changed(
+    def _string_category(
         self,
         context: ApplyContext,
-        change: Change,
+        value: bytes,
         line: Line | None,
-        edited: Collection | None,
         source: Line | None,
-        time_ms: int,
-        wall_ms: int,
+        expires_at: int | None,
+        is_pinned: bool,
         is_claimed: bool,
-    ) -> Written | None:
-        """Returns the fields of the line that replaces `line`, or None if the change writes nothing. `source` is the
-        line whose expiry the change copies, if any."""
-        key, given, ttl_ms, tags, is_pinned = change
-        value = given if edited is None else edited
-        if value is None or (value == KEEP_VALUE and line is None):
-            return None
-        if line is not None and value == KEEP_VALUE:
-            value, tags, is_pinned = line.value, line.tags, False
-        is_claimed = is_claimed and len(value) <= CLAIMED_BYTES_MAX
+    ) -> int:
+        """Returns the category of a Redis client's string that replaces `line`. `source` is the line whose expiry
+        the string takes over, if any."""
         is_claimed = is_claimed or (line is not None and line.category == CLAIMED and line.value == value)
-        source = line if ttl_ms == KEEP_EXPIRY else source
-        expires_at, date_ms, is_lock = None, None, False
+        was_pinned = line is not None and line.category >= PINNED
+        if expires_at is None:
+            if line is not None and line.expires_at is None and isinstance(line.value, bytes):
+                is_pinned = is_pinned or was_pinned
+            if is_pinned and context.version >= PINNED_FOREVER_SINCE:
+                return PINNED
+            return CLAIMED if is_claimed else PERMANENT
         if source is not None:
-            (expires_at, date_ms), is_lock = self._expiry_of(source), source.is_lock
-        elif ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
-            expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
+            is_lock = source.is_lock
+        else:
             is_pinned = is_pinned or (is_claimed and self._takes_claims_as_locks())
             # A holder extends its lock with the same token. A session is also created with `NX`, but then changes.
             is_lock = is_pinned or (line is not None and line.is_lock and line.value == value)
-        if expires_at is not None:
-            is_pinned = is_pinned or key in self._pinned
-        elif context.version < PINNED_FOREVER_SINCE:
-            is_pinned = False
-        elif line is not None and line.expires_at is None and isinstance(line.value, bytes):
-            is_pinned = is_pinned or key in self._pinned
-        if isinstance(value, Collection):
-            # Some libraries keep the holders of a lock in a hash.
-            before = source or line
-            is_claimed = is_claimed or (before is not None and before.category == LOCK and not before.is_lock)
-            category = basic_category(expires_at, is_pinned=True, is_lock=is_claimed)
-            return Written(key, value, tuple(tags), expires_at, date_ms, category, False)
+        if not is_pinned and not was_pinned:
+            return EXPIRING
         # Older snapshots cannot tell a lock from another pinned string that expires, such as a job queue's counter.
-        is_lock = is_pinned and expires_at is not None and (is_lock or context.version < SetClocks.SINCE)
-        category = basic_category(expires_at, is_pinned=is_pinned, is_lock=is_lock)
-        if category == PLAIN and wall_ms:
-            category = CLAIMED if is_claimed else PERMANENT
-        return Written(key, value, tuple(tags), expires_at, date_ms, category, is_lock)
+        return LOCK if is_lock or context.version < SetClocks.SINCE else PINNED_EXPIRING
 
     def _expiry_of(self, line: Line) -> tuple[int | None, int | None]:
         """Returns the line's expiry in cluster time and as a date."""
         return (None, None) if line.expires_at is None else (self.deadline_of(line), line.expiry_date_ms)
-
-    def _remove(self, context: ApplyContext, key: str, line: Line | None, cause: str = "delete") -> None:
-        self._end_lease(context, key)
-        if line is not None:
-            self._drop(context, line, cause)
 
     def _invalidate_key_tags(
         self, context: ApplyContext, written: Iterable[str] = (), deleted: Iterable[str] = ()
@@ -245,6 +262,12 @@ def apply_edit(context: ApplyContext, edit: Edit, base: bytes | Collection | Non
         context.work += SPLICE_WORK + len(splice[2]) // ELEMENTS_PER_WORK
         edited = edited.splice(*splice)
     return edited
+
+
+def _expiring_category(before: Line | None, is_claimed: bool) -> int:
+    """Returns the category of a collection with an expiry. Some libraries keep the holders of a lock in a hash."""
+    was_lock = before is not None and before.category == LOCK and not before.is_lock
+    return LOCK if is_claimed or was_lock else PINNED_EXPIRING
 
 
 def version_of(line: Line | None) -> int:

@@ -55,9 +55,6 @@ from mufakat_server.services.replicated.envelope import Command
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
-#: Commands that count as using one key.
-SINGLE_KEY_COMMANDS = (Put, Fill, Delete, Incr, Invalidate, Barrier)
-
 _UPLOAD_FAILED = {"ok": False, "reason": "overloaded", "detail": "Too many large writes are in progress; try again."}
 
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
@@ -96,7 +93,7 @@ class CacheMachine(LargeCommitStore):
         if type(command) is Joined:
             data = self._uploads.take(command.name)
             return dict(_UPLOAD_FAILED) if data is None else self.apply(context, decode(data))
-        self._sweep(context, _count_keys(command))
+        self._sweep(context, command)
         if self.large is not None and self.must_wait(command, context.time_ms):
             return self._failed(context, dict(RESERVED))
         return self._handlers[type(command)](context, command)
@@ -118,7 +115,7 @@ class CacheMachine(LargeCommitStore):
     def advance(self, context: ApplyContext, command: Any = None) -> None:
         """Advances cluster time and frees expired and invalidated lines. If `command` is given, frees only as many
         lines as applying that command would."""
-        self._sweep(context, SWEPT_PER_ENTRY_MAX if command is None else _count_keys(command))
+        self._sweep(context, command)
         if self._uploads.by_name:
             self._uploads.expire(context.time_ms)
 
@@ -142,20 +139,18 @@ class CacheMachine(LargeCommitStore):
         # A fill only caches existing data, so the values that depend on the key stay valid.
         if self._tags.may_have_key_tags and command.lease is None:
             self._invalidate_key_tags(context, [command.key])
-            line = self._row(command.key)
-        self._write(context, line, written, command.node)
+        self._write(context, (written,), command.node)
         if self._is_over():
             self._make_room(context)
         return {"ok": True, "version": context.index, "state": M}
 
     def _put_many(self, context: ApplyContext, command: PutMany) -> dict[str, Any]:
         items = sorted(command.items, key=itemgetter(0))
-        lines, written = [], []
+        written = []
         for item in items:
             line = self._live(context, item[0])
             if item[3] is not None and item[3] != version_of(line):
                 return mismatch(item[0], line)
-            lines.append(line)
             tags = tuple(item[4]) if len(item) > 4 else ()
             expires_at, category = (None, PLAIN) if item[2] is None else (self._time_ms + item[2], EXPIRING)
             written.append(Written(item[0], item[1], tags, expires_at, None, category, False))
@@ -163,9 +158,7 @@ class CacheMachine(LargeCommitStore):
             return refusal
         if self._tags.may_have_key_tags:
             self._invalidate_key_tags(context, [item[0] for item in items])
-            lines = [self._row(item[0]) for item in items]
-        for each, line in zip(written, lines, strict=True):
-            self._write(context, line, each, command.node)
+        self._write(context, written, command.node)
         if self._is_over():
             self._make_room(context)
         return {"ok": True, "version": context.index, "state": M}
@@ -188,8 +181,7 @@ class CacheMachine(LargeCommitStore):
             return refusal
         if self._tags.may_have_key_tags:
             self._invalidate_key_tags(context, [command.key])
-            line = self._row(command.key)
-        self._write(context, line, written, command.node)
+        self._write(context, (written,), command.node)
         if self._is_over():
             self._make_room(context)
         return {"ok": True, "value": number, "version": context.index, "state": M}
@@ -221,7 +213,9 @@ class CacheMachine(LargeCommitStore):
         if (self._tags.may_have_key_tags or self._fill_leases.announced) and command.lease is None:
             is_found |= bool(self._invalidate_key_tags(context, deleted=[command.key]))
             line = self._row(command.key)
-        self._remove(context, command.key, line)
+        self._end_lease(context, command.key)
+        if line is not None:
+            self._drop(context, line, "delete")
         return {"ok": True, "deleted": is_found}
 
     def _invalidate_tag(self, context: ApplyContext, command: Invalidate) -> dict[str, Any]:
@@ -296,19 +290,6 @@ class CacheMachine(LargeCommitStore):
         if self.lease_token(key) == token:
             self._end_lease(context, key)
         return False
-
-
-def _count_keys(command: Any) -> int:
-    """Returns the number of keys that the command uses. It determines how many dead lines the entry frees."""
-    if isinstance(command, SINGLE_KEY_COMMANDS):
-        return 1
-    if isinstance(command, BeginLarge):
-        return SWEPT_PER_ENTRY_MAX
-    if isinstance(command, PutMany):
-        return len(command.items)
-    if isinstance(command, Commit):
-        return len({*map(itemgetter(0), command.changes), *map(itemgetter(0), command.versions)})
-    return len(command.keys) if isinstance(command, FillMany) else 0
 
 
 def _lease_lost(key: str, line: Line | None) -> dict[str, Any]:

@@ -24,9 +24,9 @@ class _Order(ChunkedDict[Line]):
 
     def renew(self, line: Line, before: Line) -> None:
         """Replaces `before`, and makes `line` the newest. Repeats base class code for speed."""
-        key, index = line.key, line.touched
-        del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
-        chunk = self._chunks[-1]
+        key, index, chunk = line.key, line.touched, self._chunks[-1]
+        if chunk.pop(key, None) is None:
+            del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
         if index > self._last:
             self._last = index
             if len(chunk) >= CHUNK_MAX:
@@ -37,7 +37,7 @@ class _Order(ChunkedDict[Line]):
 class RecentLines:
     """All lines. A line is used when a log entry writes or reads it."""
 
-    __slots__ = ("_orders", "length", "parts", "pinned", "usage")
+    __slots__ = ("_orders", "bytes", "length", "parts", "pinned", "usage")
 
     def __init__(self) -> None:
         #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
@@ -47,6 +47,8 @@ class RecentLines:
         self._orders = [_Order() for _ in CATEGORIES]
         self.usage = Usage()
         self.length = 0
+        #: What all lines count against the limit `bytes_max`.
+        self.bytes = 0
 
     def __getitem__(self, key: str) -> Line:
         return self.parts[hash(key) & PART_MASK].get(key) or self.pinned[key]
@@ -56,15 +58,16 @@ class RecentLines:
         key, category = line.key, line.category
         if before is not None and before.category == category and before.tags == line.tags:
             self._orders[category].renew(line, before)
-            if line.value is not before.value:
-                self.usage.bytes[category] += len(line.value) - len(before.value)
+            if growth := len(line.value) - len(before.value):
+                self.usage.bytes[category] += growth
+                self.bytes += growth
             if category >= PINNED and line.version != before.version:
                 del self.pinned[key]
         else:
             if before is not None:
                 self.remove(before)
             self._orders[category].add(line.touched, key, line)
-            self.usage.add(line)
+            self.bytes += self.usage.add(line)
             self.length += 1
         (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key] = line
 
@@ -72,7 +75,7 @@ class RecentLines:
         key, category = line.key, line.category
         del (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key]
         self._orders[category].discard(line.touched, key)
-        self.usage.add(line, -1)
+        self.bytes += self.usage.add(line, -1)
         self.length -= 1
 
     def unpinned(self) -> Iterator[Line]:

@@ -52,7 +52,6 @@ class SnapshotStore(LineStore):
             self._keys.add(line.key)
             self.by_checksum.add(line.key)
             line.directory.lines += 1
-            self._bytes += self._bytes_of(line)
         self._restore_orders(lines, dead)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:

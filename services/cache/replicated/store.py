@@ -16,12 +16,12 @@ for a large value, later entries continue the eviction. Meanwhile, new writes ar
 1/16 above its line limit or its byte limit.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from math import inf
-from operator import attrgetter
+from typing import Any
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from mufakat_server.common.large_dict import PART_MASK
 from mufakat_server.common.sorted_set import SortedSet
@@ -29,7 +29,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.admission import Admission
 from mufakat_server.services.cache.replicated.checksum_order import ChecksumOrder
 from mufakat_server.services.cache.replicated.chunked_dict import KeySet
-from mufakat_server.services.cache.replicated.commands import Offsets
+from mufakat_server.services.cache.replicated.commands import BeginLarge, Offsets
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 from mufakat_server.services.cache.replicated.directory import Directories, Directory, State
 from mufakat_server.services.cache.replicated.fill_leases import FillLease, FillLeases
@@ -45,6 +45,7 @@ from mufakat_server.services.cache.replicated.scripts import Scripts
 from mufakat_server.services.cache.replicated.subscriptions import Subscriptions
 from mufakat_server.services.cache.replicated.tags import Tags
 from mufakat_server.services.cache.replicated.uploads import Uploads
+from mufakat_server.services.cache.replicated.used_names import count_keys
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
@@ -89,8 +90,8 @@ PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
 class LineStore:
     """Stores the cache lines and the fill leases of missing keys."""
 
-    #: How many bytes each line, and each distinct tag, counts against the limit `bytes_max`.
-    _bytes_of: Callable[[Line], int] = staticmethod(attrgetter("counted_bytes"))
+    #: These two decide how many bytes each line, and each distinct tag, counts against the limit `bytes_max`.
+    _lines_class = RecentLines
     _tag_bytes = TAG_OVERHEAD_BYTES
 
     def __init__(self, **limits: int) -> None:
@@ -98,7 +99,7 @@ class LineStore:
         self.limits = Limits(LIMITS)
         self.limits.set(limits.items())
         self._limit = self.limits.in_force
-        self._lines = RecentLines()
+        self._lines = self._lines_class()
         self._pinned = self._lines.pinned
         self.policy, self.is_policy_set = DEFAULT_POLICY, False
         self._admission = Admission(self._lines.usage)
@@ -128,7 +129,6 @@ class LineStore:
         self._set_large(None)
         self.scripts = Scripts()
         self.subscriptions = Subscriptions()
-        self._bytes = 0
         #: Cluster time of the last entry, milliseconds.
         self._time_ms = 0
         self._evicted = 0
@@ -159,24 +159,23 @@ class LineStore:
             return leases if lines is None else lines
         return min(lines, leases)
 
-    def _sweep(self, context: ApplyContext, keys: int) -> None:
+    def _sweep(self, context: ApplyContext, command: Any) -> None:
         """Advances cluster time to the entry's time, and frees dead lines and expired leases.
 
-        The amount of work depends on `keys`, the number of keys in the command. If work remains, `next_due_ms`
+        The amount of work depends on the entry's command, which may be None. If work remains, `next_due_ms`
         reports it as due immediately.
         """
         assert context.time_ms >= self._time_ms, "cluster time ran backward"
         self._time_ms = context.time_ms
         self._steps_left = STEPS_MAX if context.version >= BOUNDED_SINCE else inf
-        items_max = min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * keys)
         # Most entries have nothing to sweep, so check before each call.
         lines_due, leases_due = self._deadlines.times, self._fill_leases.deadlines.times
         if (lines_due and lines_due[0] <= self._time_ms + self.outages_ms) or (self.outages_ms and self._late_locks):
-            self._sweep_expired(context, items_max)
+            self._sweep_expired(context, _swept_max(command))
         if self._tags.to_sweep:
-            self._sweep_dead(context, items_max)
+            self._sweep_dead(context, _swept_max(command))
         if leases_due and leases_due[0] <= context.time_ms:
-            self._sweep_leases(context, items_max)
+            self._sweep_leases(context, _swept_max(command))
         self._evictable, self._net_added, self._is_spent = 0 if self._is_frozen else EVICTED_PER_ENTRY_MAX, 0, False
         if self._is_over():
             self._evict(context)
@@ -223,7 +222,7 @@ class LineStore:
     def _may_sweep(self) -> bool:
         return self._steps_left > STEPS_MAX - SWEEP_STEPS_MAX
 
-    # Changing one line
+    # Changing lines
 
     def _row(self, key: str) -> Line | None:
         """Returns the line of `key`, even if it is dead."""
@@ -240,39 +239,44 @@ class LineStore:
             return None
         return line
 
-    def _write(self, context: ApplyContext, line: Line | None, new: Written, node: str) -> None:
-        """Stores `new`, and gives `node` the MESI state M (modified). `line` is the key's current line, or None."""
-        key, value, tags, expires_at, date_ms, category, is_lock = astuple(new)
-        if line is None:
-            before, version_before = self._directories.empty, 0
-            self._keys.add(key)
-            self.by_checksum.add(key)
-            self._net_added += 1
-        else:
-            before, version_before = line.directory, line.version
-            self._unindex(line)
-        after = before.after_write(node)
-        sweep_at = None
-        if expires_at is not None:
-            sweep_at = sweep_time_ms(self._time_ms + self.outages_ms, expires_at + self.outages_ms)
-            expires_at += 0 if is_lock else self.outages_ms
-            self._deadlines.add(key, sweep_at, context.index)
-        index = context.index
-        if tags:
-            tags = self._tags.add(index, key, tags)
-        written = Line(key, value, index, index, expires_at, sweep_at, after, tags, date_ms, is_lock, category)
-        self._lines.put(written, line)
-        after.lines += 1
-        if line is None or tags or line.tags:
-            self._bytes += self._bytes_of(written) - (0 if line is None else self._bytes_of(line))
-        else:
-            # Only the size of the value has changed.
-            self._bytes += len(value) - len(line.value)
-        self._emit(
-            context, Transition(key, "write", version_before, index, before, after, index, context.time_ms), len(tags)
-        )
-        if key in self._fill_leases.by_key:
-            self._end_lease(context, key)
+    def _write(self, context: ApplyContext, written: Iterable[Written], node: str) -> None:
+        """Stores these lines, and gives `node` the MESI state M (modified) of each."""
+        lines, index, time_ms = self._lines, context.index, context.time_ms
+        # A write makes `node` the only holder, whatever the holders were.
+        after, transitions = self._directories.empty.after_write(node), []
+        for new in written:
+            key, tags, expires_at, sweep_at = new.key, new.tags, new.expires_at, None
+            old = lines.parts[hash(key) & PART_MASK].get(key) or lines.pinned.get(key)
+            if old is None:
+                before, version_before = self._directories.empty, 0
+                self._keys.add(key)
+                self.by_checksum.add(key)
+                self._net_added += 1
+            else:
+                before, version_before = old.directory, old.version
+                before.lines -= 1
+                if old.expires_at is not None or old.tags:
+                    self._unindex(old)
+            if expires_at is not None:
+                sweep_at = sweep_time_ms(time_ms + self.outages_ms, expires_at + self.outages_ms)
+                expires_at += 0 if new.is_lock else self.outages_ms
+                self._deadlines.add(key, sweep_at, index)
+            if tags:
+                tags = self._tags.add(index, key, tags)
+                self._spend_on_tags(context, tags)
+            line = Line(
+                key, new.value, index, index, expires_at, sweep_at, after, tags, new.date_ms, new.is_lock,
+                new.category,
+            )  # fmt: skip
+            lines.put(line, old)
+            after.lines += 1
+            transitions.append(Transition(key, "write", version_before, index, before, after, index, time_ms))
+            if key in self._fill_leases.by_key:
+                self._emit(context, transitions)
+                transitions = []
+                self._end_lease(context, key)
+        if transitions:
+            self._emit(context, transitions)
 
     def _touch(self, context: ApplyContext, line: Line, node: str) -> Line:
         """Records that `node` has read the line through the log and is now a holder. Returns the updated line."""
@@ -284,7 +288,7 @@ class LineStore:
             before.lines -= 1
             after.lines += 1
             self._emit(
-                context, Transition(key, "fill", version, version, before, after, context.index, context.time_ms)
+                context, [Transition(key, "fill", version, version, before, after, context.index, context.time_ms)]
             )
         return line
 
@@ -294,15 +298,13 @@ class LineStore:
         self._keys.remove(key)
         self.by_checksum.remove(key)
         self._lines.remove(line)
-        self._unindex(line)
-        self._bytes -= self._bytes_of(line)
+        before.lines -= 1
+        if line.expires_at is not None or line.tags:
+            self._unindex(line)
+            self._spend_on_tags(context, line.tags)
         if context.version >= REMOVALS_SINCE:
             self._removals.add(key, line.version)
-        self._emit(
-            context,
-            Transition(key, cause, line.version, 0, before, after, context.index, context.time_ms),
-            len(line.tags),
-        )
+        self._emit(context, [Transition(key, cause, line.version, 0, before, after, context.index, context.time_ms)])
 
     def _drop_dead(self, context: ApplyContext, line: Line) -> None:
         if line.tags and self._tags.is_dead(line):
@@ -312,8 +314,7 @@ class LineStore:
             self._drop(context, line, "expire")
 
     def _unindex(self, line: Line) -> None:
-        """Removes the line from all indexes except `_lines`, `_keys`, `by_checksum` and `_bytes`."""
-        line.directory.lines -= 1
+        """Removes the line from the indexes of deadlines and tags."""
         if line.sweep_at is not None:
             self._deadlines.remove(line.key, line.sweep_at, line.version)
         elif line.expires_at is not None:
@@ -382,7 +383,7 @@ class LineStore:
             # The large commit may add its lines before it removes others. That must not cause evictions.
             freed_lines, freed_bytes = self.large.progress.growth.net_freed()
             spare_lines, spare_bytes = spare_lines + freed_lines, spare_bytes + freed_bytes
-        counted_bytes = self._bytes + self._tag_bytes * self._tags.live_count
+        counted_bytes = self._lines.bytes + self._tag_bytes * self._tags.live_count
         is_over = counted_bytes > limit["bytes_max"] + spare_bytes or count > limit["lines_max"] + spare_lines
         return is_over and self._lines.count_evictable(self.policy) > 1
 
@@ -392,21 +393,25 @@ class LineStore:
         spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
         return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
-    def _emit(self, context: ApplyContext, transition: Transition, tags: int = 0) -> None:
-        """Adds the transition to `context.events` and counts its cost. `tags` is the number of changed tags."""
-        context.work += 1 + tags // TAGS_PER_WORK
-        self._steps_left -= 1 + tags // TAGS_PER_STEP
+    def _emit(self, context: ApplyContext, transitions: list[Transition]) -> None:
+        """Adds the transitions to `context.events`, which may keep the list, and counts their cost."""
+        context.work += len(transitions)
+        self._steps_left -= len(transitions)
         events = context.events
         if events and events[-1][0] is TRANSITION_TOPIC:
-            events[-1][1].append(transition)
+            events[-1][1].extend(transitions)
         else:
-            events.append((TRANSITION_TOPIC, [transition]))
+            events.append((TRANSITION_TOPIC, transitions))
+
+    def _spend_on_tags(self, context: ApplyContext, tags: tuple[str, ...]) -> None:
+        context.work += len(tags) // TAGS_PER_WORK
+        self._steps_left -= len(tags) // TAGS_PER_STEP
 
     # Queries
 
     def line(self, key: str) -> Line | None:
         """Returns the line of `key` as of the last applied entry, unless it is missing, expired or invalidated."""
-        line = self._row(key)
+        line = self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.get(key)
         if line is None:
             return None
         if line.expires_at is not None and line.expires_at <= self._time_ms + self.outages_ms * (not line.is_lock):
@@ -417,10 +422,10 @@ class LineStore:
 
     def line_at(self, key: str, time_ms: float = -inf) -> Line | None:
         """Works like `line`, but checks the expiry against the cluster time `time_ms`. By default, ignores it."""
-        line = self._row(key)
-        if line is None or not self.is_live(line, time_ms) or (line.tags and self._tags.is_dead(line)):
+        line = self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.get(key)
+        if line is None or (line.expires_at is not None and not self.is_live(line, time_ms)):
             return None
-        return line
+        return None if line.tags and self._tags.is_dead(line) else line
 
     def deadline_of(self, line: Line) -> int | None:
         """Returns the cluster time at which the line expires, or None."""
@@ -465,13 +470,19 @@ class LineStore:
 
     def statistics(self) -> Statistics:
         tags, leases = len(self._tags), len(self._fill_leases)
-        counted_bytes = self._bytes + self._tag_bytes * tags
+        counted_bytes = self._lines.bytes + self._tag_bytes * tags
         return Statistics(self._lines.length, counted_bytes, self._evicted, self._expired, tags, leases)
 
     def used(self) -> dict[str, int]:
         found = self.statistics()
         leases = found.fill_leases + self._fill_leases.extra_weight
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": leases}
+
+
+def _swept_max(command: Any) -> int:
+    if command is None or isinstance(command, BeginLarge):
+        return SWEPT_PER_ENTRY_MAX
+    return min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * count_keys(command))
 
 
 def _holders(directories: Iterable[Directory]) -> tuple[str, ...]:

@@ -1,9 +1,11 @@
-"""Tells which keys and tags a command uses, so that it can wait while another command has reserved them."""
+"""Tells which keys and tags a command uses. It must wait while another command has reserved them."""
 
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Any
 
 from mufakat_server.services.cache.replicated.commands import (
+    Barrier,
     Commit,
     Delete,
     Fill,
@@ -37,3 +39,14 @@ def written_names(command: Any) -> Sequence[str]:
     if isinstance(command, Joined):
         return command.keys
     return (tag_name(command.tag),) if isinstance(command, Invalidate) else ()
+
+
+def count_keys(command: Any) -> int:
+    """Returns the number of keys that the command uses. It determines how many dead lines the entry frees."""
+    if isinstance(command, Commit):
+        return len({*map(itemgetter(0), command.changes), *map(itemgetter(0), command.versions)})
+    if isinstance(command, PutMany):
+        return len(command.items)
+    if isinstance(command, FillMany):
+        return len(command.keys)
+    return 1 if isinstance(command, (Put, Fill, Delete, Incr, Invalidate, Barrier)) else 0

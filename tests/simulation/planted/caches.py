@@ -126,7 +126,7 @@ BUGS = (
     Bug(
         "commit_compares_nothing",
         f"{_MACHINE}._conflict",
-        "if version != version_of(line):",
+        "if version != (0 if line is None else line.version):",
         "if False:",
         group="cache",
         symptom="a commit changes values although others are not as its client saw them",
