@@ -76,9 +76,12 @@ def _run(
             raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
         replaced = find_replacement(digest, text)
         if replaced is None:
-            # If the script calls `SELECT`, switch back to the client's database afterwards.
-            with staged.selecting(staged.database):
+            database = staged.database
+            try:
                 return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
+            finally:
+                # The script may have called `SELECT`.
+                staged.database = database
     before = staged.mark()
     reply = replaced(staged, keys, others)
     if is_read_only and staged.mark() != before:

@@ -140,10 +140,9 @@ local function longest_on_stack()
   return found
 end
 
--- The hook. It accounts for the instructions since its last call. Only `switch` passes `will_be_in_library`.
+-- The hook. It accounts for the instructions since its last call. Other callers pass `will_be_in_library`, and
+-- first remove the hook, which must not interrupt this function.
 local function watch(_, _, will_be_in_library)
-  -- The hook must not interrupt this function, and its instructions must not count.
-  sethook()
   local used, count = collectgarbage("count"), LIBRARY_INTERVAL
   if not is_in_library then
     local grown = (used - used_before) * 1024
@@ -163,9 +162,10 @@ local function watch(_, _, will_be_in_library)
   sethook(watch, "", is_in_library and LIBRARY_INTERVAL or interval)
 end
 
--- Switches between library code and script code, and returns its other arguments.
-local function switch(will_be_in_library, ...)
-  watch(nil, nil, will_be_in_library)
+-- Enters library code, and returns its arguments.
+local function enter(...)
+  sethook()
+  watch(nil, nil, true)
   return ...
 end
 
@@ -173,7 +173,8 @@ end
 local function resume_hook()
   if problem then stop() end
   limit_memory()
-  switch(false)
+  sethook()
+  watch(nil, nil, false)
 end
 
 -- Leaves library code. The next call of `watch` accounts for its last instructions.
@@ -192,7 +193,7 @@ local function same(...) return ... end
 local function trusted(run)
   return function(...)
     if is_in_library then return same(run(...)) end
-    watch(nil, nil, true)
+    enter()
     return leave(run(...))
   end
 end
@@ -201,7 +202,7 @@ end
 local function untrusted(run)
   return function(...)
     if not is_in_library then return run(...) end
-    return switch(true, run(leave(...)))
+    return enter(run(leave(...)))
   end
 end
 
@@ -212,7 +213,7 @@ local function begin(string_bytes, memory_bytes)
   problem, clock_min, unseen = nil, 0, UNSEEN_STEPS_MAX - QUICK_STEPS
   longest, is_in_library, is_compiling = 0, true, false
   observe(1)
-  switch(true)
+  enter()
   used_first = min(used_first, used_before + FREE_KIB)
 end
 
@@ -224,6 +225,6 @@ end
 
 return {
   UNENDED_STEPS_MAX = UNENDED_STEPS_MAX, allow = allow, allows = allows, begin = begin, check_length = check_length,
-  finish = finish, load = load_safely, look = look, observe = observe, resume_hook = resume_hook, stop = stop,
-  trusted = trusted, untrusted = untrusted,
+  enter = enter, finish = finish, leave = leave, load = load_safely, look = look, observe = observe,
+  resume_hook = resume_hook, stop = stop, trusted = trusted, untrusted = untrusted,
 }

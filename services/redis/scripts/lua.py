@@ -7,17 +7,18 @@ blocks the event loop, so `limits.lua` stops it after about 15 ms of CPU time. T
 
 import ctypes
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 from lupa.lua51 import LuaError, LuaRuntime
 
 from mufakat_server.services.cache.replicated.scripts import digest_of
-from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
+from mufakat_server.services.cache.request_limits import RequestLimits
 from mufakat_server.services.redis.long_runs import NeedsLongRun
-from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError, encode_in_pieces
+from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, encode_in_pieces
 from mufakat_server.services.redis.scripts.calls import call
+from mufakat_server.services.redis.scripts.inputs import RESP, simple_form
 from mufakat_server.services.redis.scripts.results import apply_tokens, line_of
 from mufakat_server.services.redis.staged_change import TooMuchWork
 from mufakat_server.services.redis.staging import StagedChanges
@@ -78,6 +79,8 @@ class Interpreter:
         self._stage: StagedChanges | None = None
         self._is_read_only = False
         self._memory_max = 0
+        #: The keys and the arguments of the current script.
+        self._inputs: Sequence[list[bytes]] = ()
         #: The rest of the RESP text that the sandbox is reading, and the stack on which the script's reply is built.
         self._pieces: Iterator[bytes] = iter(())
         self._results: list[Any] = []
@@ -87,6 +90,8 @@ class Interpreter:
         #: `_seconds_left` first reads that clock.
         self._given_s = 0.0
         self._end_s: float | None = None
+        #: The stopwatch's time when the deadline was set.
+        self._clocked_s = 0.0
         #: The error to raise after a callback has stopped the current script.
         self._stopped: Exception | None = None
 
@@ -102,7 +107,7 @@ class Interpreter:
     ) -> Any:
         """Runs a script and returns its reply. Raises `RedisError` if the script fails. If the script itself returns
         an error reply, that is a normal result, and the script's writes are kept."""
-        limits, count = limits_of(staged.context), max(len(keys), len(arguments))
+        limits, count = staged.limits, max(len(keys), len(arguments))
         if count > limits.items:
             raise ScriptRejected("ERR " + limits.exceeded("items", f"the script has {count} keys or arguments"))
         flags = _flags(text)
@@ -118,7 +123,7 @@ class Interpreter:
 
     def _execute(self, staged: StagedChanges, function: int, digest: str, text: bytes, inputs: list[Any]) -> Any:
         """Calls a function of the sandbox within the limits, and returns its reply."""
-        limits, long_run = limits_of(staged.context), staged.long_run
+        limits, long_run = staged.limits, staged.long_run
         left_s = (TIME_MS_MAX if long_run is None else limits.script_ms) / 1000 - staged.script_steps * STEP_S
         if left_s <= 0:
             if long_run is None:
@@ -128,19 +133,20 @@ class Interpreter:
         string_bytes = _string_bytes_max(limits)
         sizes = string_bytes, STRINGS_IN_MEMORY * string_bytes, limits.data_bytes
         self._memory_max = self._start().get_memory_used(total=True) + STRINGS_IN_MEMORY * string_bytes
-        self._stage, self._pieces = staged, encode_in_pieces(inputs, 2)
+        self._stage, self._inputs = staged, inputs
         self._given_s, self._end_s = left_s, None
         self._began_s = 0.0 if long_run is None else long_run.cpu_s()
         began_s = self._stopwatch_s()
         try:
             try:
-                has_started, problem = self._functions[function](digest.encode(), text, *sizes, next(self._pieces))
+                has_started, problem = self._functions[function](digest.encode(), text, *sizes)
             except LuaError as error:
                 # The first line is the error, and the other lines are a traceback.
                 self._stopped = self._stopped or _limit_error(staged, str(error).partition("\n")[0])
-            spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
-            if self._end_s is not None:
-                spent_s += left_s - self._total_left_s()
+            if self._end_s is None:
+                spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
+            else:
+                spent_s = min(self._clocked_s - began_s, QUICK_SCRIPT_S) + left_s - self._total_left_s()
             staged.script_steps += int(spent_s / STEP_S)
             # A stopped script may have left the runtime in any state.
             if self._stopped is not None or self._start().get_memory_used() > RETAINED_BYTES_MAX:
@@ -155,6 +161,7 @@ class Interpreter:
             return self._results[0] if self._results else None
         finally:
             self._stage, self._stopped, self._pieces, self._results = None, None, iter(()), []
+            self._inputs = ()
 
     def _discard(self) -> None:
         """Frees the runtime. Closing it cannot pause, so the collector first frees the script's objects in steps."""
@@ -195,6 +202,7 @@ class Interpreter:
             self._functions = self._lua.execute(
                 _SANDBOX,
                 self._call,
+                self._input,
                 self._next_piece,
                 self._put,
                 self._sha1,
@@ -214,6 +222,7 @@ class Interpreter:
         now_s = time.thread_time() if long_run is None else long_run.cpu_s()
         if self._end_s is None:
             self._end_s = (now_s if long_run is None else self._began_s) + self._given_s
+            self._clocked_s = self._stopwatch_s()
         return self._end_s - now_s
 
     def _seconds_left(self) -> float:
@@ -241,6 +250,14 @@ class Interpreter:
         self._unlimit_memory()
         return digest_of(text).encode()
 
+    def _input(self, index: int) -> tuple[Any, ...]:
+        self._unlimit_memory()
+        return simple_form(self._inputs[index], 2) or self._resp_form(self._inputs[index], 2)
+
+    def _resp_form(self, reply: Any, protocol: int) -> tuple[Any, ...]:
+        self._pieces = encode_in_pieces(reply, protocol)
+        return RESP, next(self._pieces)
+
     def _next_piece(self) -> bytes:
         self._unlimit_memory()
         return next(self._pieces)
@@ -248,17 +265,15 @@ class Interpreter:
     def _put(self, *tokens: Any) -> None:
         apply_tokens(self._results, tokens)
 
-    def _call(self, protocol: int, *words: Any) -> Any:
-        """Runs a Redis command for a script. A bulk string or integer reply is returned directly. Any other reply is
-        returned as `(None, the first piece of its RESP encoding)`. A plain None stops the script."""
+    def _call(self, protocol: int, *given: Any) -> tuple[Any, ...] | None:
+        """Runs a Redis command for a script. Returns the reply (see `inputs.py`), or None to stop the script."""
         self._unlimit_memory()
-        if type(words[0]) is not bytes:
-            # A long command arrives as one table.
-            words = tuple(words[0].values())
+        # A long command arrives as one table.
+        words = [*given] if type(given[0]) is bytes else [*given[0].values()]
         assert self._stage is not None, "a script runs"
         began_s = self._stopwatch_s()
         try:
-            reply = call(self._stage, *words, is_read_only=self._is_read_only)
+            reply = call(self._stage, words, self._is_read_only)
         except Exception as error:
             if isinstance(error, TooMuchWork) or not isinstance(error, RedisError):
                 self._stopped = error
@@ -267,12 +282,7 @@ class Interpreter:
         if self._stopwatch_s() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
             self._stopped = self._stopped or _limit_error(self._stage, _TOO_SLOW)
             return None
-        if type(reply) is int or type(reply) is bytes:
-            return reply
-        if reply is OK:
-            return None, b"+OK\r\n"
-        self._pieces = encode_in_pieces(reply, protocol)
-        return None, next(self._pieces)
+        return simple_form(reply, protocol) or self._resp_form(reply, protocol)
 
 
 def _string_bytes_max(limits: RequestLimits) -> int:
@@ -281,7 +291,7 @@ def _string_bytes_max(limits: RequestLimits) -> int:
 
 def _limit_error(staged: StagedChanges, why: str) -> Exception:
     """Returns the error for a script that the sandbox has stopped."""
-    limits, what = limits_of(staged.context), f"ERR the script was aborted: {why}"
+    limits, what = staged.limits, f"ERR the script was aborted: {why}"
     if why == _TOO_SLOW:
         if staged.long_run is None:
             return NeedsLongRun()

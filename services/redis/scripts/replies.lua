@@ -1,6 +1,6 @@
 -- Converts between Redis replies and Lua values, as Redis does. Large replies move in pieces in both directions.
 
-local limits, strings, next_piece, put = ...
+local limits, strings, limit_memory, next_piece, put = ...
 
 local allow, observe, stop = limits.allow, limits.observe, limits.stop
 local byte, find, sub = string.byte, string.find, string.sub
@@ -12,8 +12,9 @@ local VALUE_BYTES = 32
 -- The script's reply goes to Python in batches of about this size.
 local BATCH_BYTES = 500 * VALUE_BYTES
 
--- Reading
+-- Reading. `inputs.py` describes the forms of a reply.
 
+local VALUE_FORM, STATUS_FORM, RESP_FORM = -1, -2, -3
 local BULK = byte("$")
 
 -- The current piece of the RESP text, and the position in it.
@@ -69,50 +70,65 @@ local function read_value()
   return {ok = head}
 end
 
--- Returns the Lua value of the RESP2 or RESP3 reply that begins with this piece.
-local function read(first_piece)
-  text, at = first_piece, 1
-  return read_value()
+-- Takes the results of a Python function that has removed the memory limit. Returns the Lua value of the reply, and
+-- whether it is an error.
+local function read(form, ...)
+  if not form then stop("by the node") end
+  limit_memory()
+  if form == VALUE_FORM then return (...)
+  elseif form == STATUS_FORM then return {ok = ...}
+  elseif form == RESP_FORM then
+    text, at = ..., 1
+    local value = read_value()
+    return value, type(value) == "table" and value.err
+  end
+  observe(form)
+  return {...}
 end
 
 -- Writing. `results.py` describes the tokens.
 
+local CONSTANT, INTEGER, DOUBLE, STATUS, ERROR, ARRAY, SET, MAP, ENTRY = 0, 1, 2, 3, 4, 5, 6, 7, 8
+
 local tokens, count, batch_bytes, left_bytes, protocol
 
 local function flush()
+  left_bytes = left_bytes - batch_bytes
+  if left_bytes < 0 then stop("its reply is too large") end
   allow(batch_bytes / 10)
   put(unpack(tokens, 1, count))
   count, batch_bytes = 0, 0
 end
 
 local function add(kind, value, length)
-  local size = VALUE_BYTES + (length or 0)
   tokens[count + 1], tokens[count + 2] = kind, value
-  count, batch_bytes, left_bytes = count + 2, batch_bytes + size, left_bytes - size
-  if left_bytes < 0 then stop("its reply is too large") end
+  count, batch_bytes = count + 2, batch_bytes + VALUE_BYTES + (length or 0)
   if batch_bytes > BATCH_BYTES then flush() end
 end
 
 local function write_value(value, depth)
   if depth > DEPTH_MAX then error("reached lua stack limit", 0) end
   local kind = type(value)
-  if kind == "string" then add("$", value, #value)
-  elseif kind == "number" then add(":", value)
-  elseif kind == "boolean" and protocol == 3 then add("$", value)
-  elseif value == true then add(":", 1)
-  elseif kind ~= "table" then add("$", nil)
-  elseif type(rawget(value, "err")) == "string" then add("-", value.err, #value.err)
-  elseif type(rawget(value, "ok")) == "string" then add("+", value.ok, #value.ok)
-  elseif type(rawget(value, "double")) == "number" then add(",", ("%.17g"):format(value.double))
+  if kind == "string" then
+    count, batch_bytes = count + 1, batch_bytes + VALUE_BYTES + #value
+    tokens[count] = value
+    if batch_bytes > BATCH_BYTES then flush() end
+  elseif kind == "number" then add(INTEGER, value)
+  elseif kind == "boolean" and protocol == 3 then add(CONSTANT, value)
+  elseif value == true then add(INTEGER, 1)
+  elseif kind ~= "table" then add(CONSTANT, nil)
+  elseif type(rawget(value, "err")) == "string" then add(ERROR, value.err, #value.err)
+  elseif type(rawget(value, "ok")) == "string" then add(STATUS, value.ok, #value.ok)
+  elseif type(rawget(value, "double")) == "number" then add(DOUBLE, ("%.17g"):format(value.double))
   elseif type(rawget(value, "big_number")) == "string" then write_value(value.big_number, depth)
   elseif type(rawget(value, "verbatim_string")) == "table" then
     write_value(rawget(value.verbatim_string, "string"), depth + 1)
   elseif type(rawget(value, "map")) == "table" then
-    add("%", nil)
+    add(MAP, nil)
     for key, each in next, value.map do
       write_value(key, depth + 1)
       write_value(each, depth + 1)
-      add("=", nil)
+      add(ENTRY, nil)
     end
   elseif type(rawget(value, "set")) == "table" then
     local size = 0
@@ -120,7 +136,7 @@ local function write_value(value, depth)
       size = size + 1
       write_value(key, depth + 1)
     end
-    add("~", size)
+    add(SET, size)
   else
     local size, each = 0, rawget(value, 1)
     while each ~= nil do
@@ -128,7 +144,7 @@ local function write_value(value, depth)
       size = size + 1
       each = rawget(value, size + 1)
     end
-    add("*", size)
+    add(ARRAY, size)
   end
 end
 

@@ -1,12 +1,11 @@
-"""Builds the reply of a script from the tokens of `replies.lua`. A token is a kind and a value, and changes a stack:
+"""Builds the reply of a script from the tokens of `replies.lua`, which change a stack. A string pushes itself. Any
+other token is a kind, which is followed by a value:
 
-    $  pushes the value: a string, a boolean or None
-    :  pushes an integer          ,  pushes a double
-    +  pushes a status            -  pushes an error
-    *  replaces that number of items with an array
-    ~  replaces that number of items with a set
-    %  pushes an empty map
-    =  moves a key and its value into the map below them
+    CONSTANT                         pushes the value: a boolean or None
+    INTEGER, DOUBLE, STATUS, ERROR   pushes the value as a reply of that type
+    ARRAY, SET                       replaces that number of items with an array or set
+    MAP                              pushes an empty map
+    ENTRY                            moves a key and its value into the map below them
 """
 
 from collections.abc import Sequence
@@ -14,6 +13,7 @@ from typing import Any
 
 from mufakat_server.services.redis.replies import Members, RedisError, Replies
 
+CONSTANT, INTEGER, DOUBLE, STATUS, ERROR, ARRAY, SET, MAP, ENTRY = range(9)
 #: A longer status or error is truncated, because it is encoded without a pause.
 LINE_BYTES_MAX = 1 << 20
 #: As in Redis, a number outside the range of 64 bits becomes this integer.
@@ -35,19 +35,22 @@ def line_of(text: bytes) -> str:
 def apply_tokens(stack: list[Any], tokens: Sequence[Any]) -> None:
     following = iter(tokens)
     for kind in following:
+        if type(kind) is bytes:
+            stack.append(kind)
+            continue
         value = next(following)
-        if kind == b"$":
+        if kind == CONSTANT:
             stack.append(value)
-        elif kind == b":":
+        elif kind == INTEGER:
             stack.append(int(value) if abs(value) < -_INTEGER_MIN else _INTEGER_MIN)
-        elif kind in b"*~":
+        elif kind in (ARRAY, SET):
             first = len(stack) - value
-            stack[first:] = [stack[first:] if kind == b"*" else Members(stack[first:])]
-        elif kind in b"+-":
-            stack.append(line_of(value) if kind == b"+" else RedisError(line_of(value)))
-        elif kind == b",":
+            stack[first:] = [stack[first:] if kind == ARRAY else Members(stack[first:])]
+        elif kind in (STATUS, ERROR):
+            stack.append(line_of(value) if kind == STATUS else RedisError(line_of(value)))
+        elif kind == DOUBLE:
             stack.append(float(value))
-        elif kind == b"%":
+        elif kind == MAP:
             stack.append({})
         else:
             item, key = stack.pop(), stack.pop()

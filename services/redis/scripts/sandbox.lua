@@ -4,11 +4,11 @@
 -- The memory limit applies only while Lua code runs, never during a call into Python. Lua cannot report an
 -- out-of-memory error to Python, so the process would exit.
 
-local call, next_piece, put, sha1, limit_memory, unlimit_memory, seconds_left, TEXT_BYTES_MAX, seed, version, parts,
-  libraries = ...
+local call, input, next_piece, put, sha1, limit_memory, unlimit_memory, seconds_left, TEXT_BYTES_MAX, seed, version,
+  parts, libraries = ...
 
 local find, gsub, sub, format, byte = string.find, string.gsub, string.sub, string.format, string.byte
-local floor, unpack = math.floor, unpack
+local floor, max, unpack = math.floor, math.max, unpack
 local sethook, getinfo, real_metatable = debug.sethook, debug.getinfo, debug.getmetatable
 local tostring, tonumber, type, select = tostring, tonumber, type, select
 local error, pcall, xpcall, rawget, setfenv = error, pcall, xpcall, rawget, setfenv
@@ -33,6 +33,7 @@ local SELECT_NAME = "__mufakat_select"
 
 local limits = parts.limits(limit_memory, unlimit_memory, seconds_left)
 local allow, resume_hook, stop, trusted = limits.allow, limits.resume_hook, limits.stop, limits.trusted
+local enter, leave = limits.enter, limits.leave
 local strings = parts.strings(allow, limits.check_length)
 
 -- Maximum size of a command or reply of the current script. Python copies each string, even if all are the same.
@@ -111,13 +112,12 @@ end
 -- The RESP version of the replies that the script gets. `redis.setresp` changes it.
 local protocol = 2
 
-local read, write = parts.replies(limits, strings, function()
+local read, write = parts.replies(limits, strings, limit_memory, function()
   limits.look()
   local piece = next_piece()
   limit_memory()
   return piece
 end, put)
-local write_reply = trusted(write)
 
 local major, minor, patch = version:match("(%d+)%.(%d+)%.(%d+)")
 local redis = {
@@ -126,38 +126,37 @@ local redis = {
   REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
 }
 
-redis.pcall = trusted(function(...)
-  local count, words, size = select("#", ...), {...}, 0
-  if count == 0 then return {err = "ERR Please specify at least one argument for this redis lib call"} end
+-- Runs a command as library code. Returns its reply, and whether that is an error.
+local function run_command(words, count)
+  enter()
+  if count == 0 then return {err = "ERR Please specify at least one argument for this redis lib call"}, true end
+  local size = 0
   for place = 1, count do
     local word = words[place]
-    if type(word) == "number" then words[place] = format("%.17g", word)
-    elseif type(word) ~= "string" then
-      return {err = "ERR Lua redis lib command arguments must be strings or integers"}
+    if type(word) ~= "string" then
+      if type(word) ~= "number" then
+        return {err = "ERR Lua redis lib command arguments must be strings or integers"}, true
+      end
+      word = format("%.17g", word)
+      words[place] = word
     end
-    size = size + #words[place]
+    size = size + #word
   end
   if size > command_bytes_max then stop("a command is too large") end
   -- Count the cost of a fast command. After a slower command, the Python side checks the clock itself.
   allow(CALL_STEPS + size / 100)
-  -- `call` removes the memory limit first. It returns strings and numbers directly, and other replies as RESP text.
-  local reply, text
-  if count <= WORDS_MAX then reply, text = call(protocol, unpack(words, 1, count))
-  else
-    -- Passing a table allocates memory.
-    unlimit_memory()
-    reply, text = call(protocol, words)
-  end
-  if reply == nil and text == nil then stop("by the node") end
-  limit_memory()
-  if reply == nil then return (read(text)) end
-  return reply
-end)
+  if count <= WORDS_MAX then return read(call(protocol, unpack(words, 1, count))) end
+  -- Passing a table allocates memory.
+  unlimit_memory()
+  return read(call(protocol, words))
+end
+
+function redis.pcall(...) return leave((run_command({...}, select("#", ...)))) end
 
 function redis.call(...)
-  local reply = redis.pcall(...)
-  if type(reply) == "table" and reply.err then error(reply, 0) end
-  return reply
+  local reply, is_error = run_command({...}, select("#", ...))
+  if is_error then error(leave(reply), 0) end
+  return leave(reply)
 end
 
 local NOT_ONE_TEXT = {err = "ERR wrong number or type of arguments"}
@@ -382,20 +381,34 @@ end
 
 local compiled, compiled_bytes = {}, 0
 
+-- Returns the longest distance from an `opening` to the next `closing` or the end of the text.
+local function longest_span(text, opening, closing)
+  local longest, first = 0, find(text, opening, 1, true)
+  while first and first <= #text do
+    local last = find(text, closing, first, true) or #text
+    longest, first = max(longest, last - first + 1), find(text, opening, last + 1, true)
+  end
+  return longest
+end
+
+-- Returns an upper bound of the length of the strings in source code. A lower result lets the hook run less often.
+local function literal_bytes_max(text)
+  if find(text, "\\\n", 1, true) or find(text, "\\\r", 1, true) or find(text, "[=", 1, true) then return #text end
+  return max(longest_span(text, "", "\n"), longest_span(text, "[[", "]]"))
+end
+
 -- Returns the compiled script, or nil and the error for the client.
 local function prepare(digest, text)
   local found = compiled[digest]
   if not found then
-    local source = gsub(text, "^#![^\n]*", "", 1)
-    local problem
-    found, problem = compile(source, "@user_script")
-    if not found then return nil, "ERR Error compiling script (new function): " .. problem end
+    local script, problem = compile(gsub(text, "^#![^\n]*", "", 1), "@user_script")
+    if not script then return nil, "ERR Error compiling script (new function): " .. problem end
+    found = {script = script, literal_bytes = literal_bytes_max(text)}
     if compiled_bytes + #text > COMPILED_BYTES_MAX then compiled, compiled_bytes = {}, 0 end
     compiled[digest], compiled_bytes = found, compiled_bytes + #text
   end
-  -- A literal is at most as long as the source.
-  limits.observe(#text)
-  return found
+  limits.observe(found.literal_bytes)
+  return found.script
 end
 
 -- Removes the hook. Returns whether the script has started, and the error for the client or nil.
@@ -434,19 +447,19 @@ local function check(digest, text, string_bytes, memory_bytes)
   return finish(false, problem)
 end
 
--- Runs a script, passes its reply to `put`, and returns the results of `finish`. `inputs` is the first piece of
--- `{KEYS, ARGV}` in RESP.
-local function run(digest, text, string_bytes, memory_bytes, command_bytes, inputs)
+-- Runs a script, passes its reply to `put`, and returns the results of `finish`.
+local function run(digest, text, string_bytes, memory_bytes, command_bytes)
   limits.begin(string_bytes, memory_bytes)
   local script, problem = prepare(digest, text)
   if not script then return finish(false, problem) end
   for place = 1, #resets do resets[place]() end
   protocol, command_bytes_max = 2, command_bytes
   local is_done, found = xpcall(function()
-    setfenv(script, environment(unpack(read(inputs))))
+    setfenv(script, environment(read(input(0)), read(input(1))))
     resume_hook()
     local value = script()
-    write_reply(value, protocol, command_bytes)
+    enter()
+    write(value, protocol, command_bytes)
   end, located)
   problem = limits.finish()
   unlimit_memory()

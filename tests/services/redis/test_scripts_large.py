@@ -1,5 +1,7 @@
 """Tests Lua scripts that handle much data. Stock Lua is the reference."""
 
+from random import Random
+
 import pytest
 
 from bench.costs.scripts import TimedRun, new_staged
@@ -7,7 +9,7 @@ from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis import replies
 from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.scripts import lua
+from mufakat_server.services.redis.scripts import inputs, lua
 from mufakat_server.services.redis.staging import TooMuchWork
 
 
@@ -59,6 +61,7 @@ def test_a_script_deletes_the_members_of_a_large_set():
 
 def test_a_reply_can_be_split_at_any_byte(monkeypatch):
     words = [b"", b"\r\n", b"a", b"$3\r\nabcdefghij"]
+    monkeypatch.setattr(lua, "simple_form", lambda reply, protocol: None)
     for size in range(1, 12):
 
         def in_pieces(reply, protocol, size=size):
@@ -68,6 +71,28 @@ def test_a_reply_can_be_split_at_any_byte(monkeypatch):
         monkeypatch.setattr(lua, "encode_in_pieces", in_pieces)
 
         assert run("redis.call('rpush', 'a', unpack(ARGV)) return redis.call('lrange', 'a', 0, -1)", *words) == words
+
+
+def random_reply(random, depth=0):
+    if depth > 1 or random.random() < (0.9 if depth else 0.3):
+        text = random.randbytes(random.randrange(9))
+        return random.choice([text, text, text, None, -1, 2**63 - 1, 0.1, float("inf"), True, "OK", replies.NO_ARRAY])
+    items = [random_reply(random, depth + 1) for _ in range(random.randrange(4))]
+    named = {b"%d" % place: item for place, item in enumerate(items)}
+    return random.choice([items, named, replies.Members(named), replies.Pairs(named.items())])
+
+
+def test_a_script_receives_the_same_value_with_and_without_resp(monkeypatch):
+    random, staged = Random(1), long_staged()
+    longest = {b"%d" % place: b"" for place in range(inputs.ITEMS_MAX)}
+    for reply in (longest, *(random_reply(random) for _ in range(500))):
+        text = f"redis.setresp({random.choice((2, 2, 3))}) return cmsgpack.pack(redis.call('any'))"
+        monkeypatch.setattr(lua, "call", lambda *_, reply=reply: reply)
+        monkeypatch.setattr(lua, "simple_form", lambda *_: None)
+        expected = run(text, staged=staged)
+        monkeypatch.setattr(lua, "simple_form", inputs.simple_form)
+
+        assert expected == run(text, staged=staged), reply
 
 
 def test_a_script_handles_the_largest_value_and_returns_its_memory():

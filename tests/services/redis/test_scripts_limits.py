@@ -181,6 +181,29 @@ async def test_the_clock_is_read_between_conversions_of_long_strings(redis, clie
     assert with_long - with_short > 250
 
 
+@pytest.mark.parametrize(
+    ("source", "line_end"),
+    [
+        ("'{}'", ""), ("'{}'", "\\\n"), ("'{}'", "\\\r\n"), ("--[[]] [[{}]]", "\n"), ("'[[' and [[{}]]", "\n"),
+        ("[==[{}]==]", "]]\n"), ("ARGV[1]", ""), ("redis.call('mget', 'none', 'a')[2]", ""),
+    ],
+)  # fmt: skip
+async def test_a_long_string_from_any_source_makes_clock_reads_frequent(redis, client, monkeypatch, source, line_end):
+    monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
+    reads, totals, value = count(), [], ("x" * 100 + line_end) * 2000
+    monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=lambda: 0 * next(reads)))
+    set_stopwatch(redis, float)
+    await client("SET", "a", value)
+    text = f"local s = {source.format(value)} for i = 1, 3000 do end return 1"
+
+    # The second run allocates no memory for the string, because Lua still has it.
+    for _ in range(2):
+        assert await client("EVAL", text, 0, value if "ARGV" in source else "") == 1
+        totals.append(next(reads))
+
+    assert totals[1] - totals[0] > 50
+
+
 async def test_conversion_of_long_strings_keeps_results_and_errors(client, monkeypatch):
     monkeypatch.setattr(lua, "TIME_MS_MAX", 1500)
     for call, expected in (
