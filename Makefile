@@ -172,8 +172,8 @@ bench-busy: $(DEV)  ## compare with etcd on a busy host (about 14 minutes): ONLY
 bench-limited: $(DEV)  ## count elections in containers with 0.2 processors each, for five minutes: SECONDS=n
 	@$(BIN)/python -m bench.busy.containers $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-redis: $(DEV)  ## run `redis-benchmark` alternately against a node and Redis: SECONDS=per run
-	@$(BIN)/python -m bench.redis_benchmark $(if $(SECONDS),--seconds $(SECONDS))
+bench-redis: $(DEV)  ## compare Redis commands and BullMQ jobs with Redis, alone and with replicas: ONLY=text SECONDS=per run
+	@$(BIN)/python -m bench.redis_benchmark $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
 
 bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script
 	$(BIN)/python -m bench.one_writer

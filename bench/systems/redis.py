@@ -73,22 +73,22 @@ class Redis:
         self._numbers = count()
 
     @contextmanager
-    def running(self, nodes: int) -> Iterator[Sequence[Address]]:
+    def running(self, nodes: int, first_port: int = FIRST_PORT) -> Iterator[Sequence[Address]]:
         """Starts the primary. The replicated setup also starts `nodes - 1` replicas."""
         program = from_debian("redis-server", "redis-server")
-        address = ("127.0.0.1", FIRST_PORT)
+        address = ("127.0.0.1", first_port)
         replicas = nodes - 1 if self._replicated else 0
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redis-")))
-            for port in range(FIRST_PORT, FIRST_PORT + 1 + replicas):
+            for port in range(first_port, first_port + 1 + replicas):
                 (folder / str(port)).mkdir()
                 options = {
                     "bind": "127.0.0.1", "port": port, "dir": folder / str(port), "save": "",
                     "appendonly": "yes", "appendfsync": "always", "repl-diskless-sync-delay": 0,
                 }  # fmt: skip
                 words = [str(word) for name, value in options.items() for word in (f"--{name}", value)]
-                if port != FIRST_PORT:
-                    words += ["--replicaof", "127.0.0.1", str(FIRST_PORT)]
+                if port != first_port:
+                    words += ["--replicaof", "127.0.0.1", str(first_port)]
                 stack.enter_context(running((program, *words), folder / f"{port}.log"))
             wait_until(lambda: _replicas(address) == replicas, "Redis")
             do(self._prepare(), address, answer_length)
