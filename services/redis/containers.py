@@ -148,7 +148,7 @@ class Container:
                 start = stop = start + len(some_keys)
         elif keys or start < stop:
             self.staged.spend(ITEM_STEPS * len(keys))
-            self.value = self.staged.splice(self.key, self.value, (start, stop, keys, values))
+            self.value = self.staged.splice(self.key, self.value, [(start, stop, keys, values)])
 
     def _splice_all(self, splices: list[Splice]) -> None:
         """Applies splices that are sorted by position. If they are close together, rewrites their range instead."""

@@ -7,22 +7,22 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.collection import Collection, Splice, size_of
+from mufakat_server.services.cache.replicated.collection import Collection, Splice
 from mufakat_server.services.cache.replicated.commands import Edit
 
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
 #: One splice takes about as long as rewriting this many unchanged elements, or this many bytes of them.
-REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_PER_SPLICE_MAX = 25, 512
+REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_PER_SPLICE_MAX = 8, 256
 #: Above this number of splices, the log entry holds the whole collection if replicas can load that faster.
 REWRITTEN_SPLICES_MIN = 500
-#: A splice with this many elements is not extended. Inserting at its start again and again would take quadratic time.
+#: Maximum number of elements of a merged splice. Inserting at its start again and again would take quadratic time.
 MERGED_MAX = 512
 #: The steps of about 0.1 us for merging one splice.
-MERGE_STEPS = 20
+MERGE_STEPS = 10
 
-#: A linked list of splices, newest first.
-_Chain = tuple[Splice, "_Chain"] | None
+#: A linked list with the splices of each change, newest change first.
+_Chain = tuple[list[Splice], "_Chain"] | None
 
 
 class Draft(Struct, frozen=True):
@@ -39,10 +39,15 @@ class Draft(Struct, frozen=True):
         """Returns the size in a log entry, in bytes. Callers can thus measure a draft like a `bytes` value."""
         return self.size
 
-    def after(self, splice: Splice, value: Collection) -> "Draft":
-        """Returns a new draft with `splice` added. `value` is the collection after that splice."""
-        size = SPLICE_OVERHEAD_BYTES + ELEMENT_OVERHEAD_BYTES * len(splice[2]) + size_of(splice[2], splice[3])
-        return Draft(value, self.base, (splice, self.chain), self.splices + 1, self.size + size)
+    def after(self, splices: list[Splice], value: Collection) -> "Draft":
+        """Returns a new draft with `splices` added. `value` is the collection after them."""
+        size = self.size + SPLICE_OVERHEAD_BYTES * len(splices)
+        for _, _, keys, values in splices:
+            for key in keys:
+                size += ELEMENT_OVERHEAD_BYTES + len(key)
+            for each in values:
+                size += len(each)
+        return Draft(value, self.base, (splices, self.chain), self.splices + len(splices), size)
 
     def edit(self, name: str, spend: Callable[[int], None] = lambda steps: None) -> Edit:
         """Converts the draft to an `Edit` of the key `name`, for a log entry. Merges consecutive splices whose ranges
@@ -53,16 +58,24 @@ class Draft(Struct, frozen=True):
             newest_first.append(chain[0])
             chain = chain[1]
         merged: list[Splice] = []
-        for start, stop, keys, values in reversed(newest_first):
-            spend(MERGE_STEPS + len(keys))
-            has_room = merged and len(merged[-1][2]) < MERGED_MAX
-            if has_room and start <= (end := merged[-1][0] + len(merged[-1][2])) and stop >= merged[-1][0]:
-                first, last, all_keys, all_values = merged[-1]
-                replaced = slice(max(0, start - first), stop - first)
+        # The positions of the elements that the last merged splice inserts, and whether its lists are copies.
+        first, end, is_copy = -1, -1, False
+        for splices in reversed(newest_first):
+            spend(MERGE_STEPS * len(splices))
+            for splice in splices:
+                start, stop, keys, values = splice
+                if start > end or stop < first or end - first + len(keys) > MERGED_MAX:
+                    merged.append(splice)
+                    first, end, is_copy = start, start + len(keys), False
+                    continue
+                _, last, all_keys, all_values = merged[-1]
+                if not is_copy:
+                    all_keys, all_values, is_copy = all_keys.copy(), all_values.copy(), True
+                replaced = slice(start - first if start > first else 0, stop - first)
                 all_keys[replaced], all_values[replaced] = keys, values
-                merged[-1] = min(start, first), last + max(0, stop - end), all_keys, all_values
-            else:
-                merged.append((start, stop, keys.copy(), values.copy()))
+                first = start if start < first else first
+                merged[-1] = first, last + max(0, stop - end), all_keys, all_values
+                end = first + len(all_keys)
         value = self.value
         if len(merged) <= REWRITTEN_SPLICES_MIN or not is_rewrite_faster(len(merged), value.count, value.size):
             return name, value.kind, self.base, merged

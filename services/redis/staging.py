@@ -43,8 +43,8 @@ from mufakat_server.services.redis.savepoints import Savepoints
 from mufakat_server.services.redis.staged_change import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
 from mufakat_server.services.redis.values import from_json, to_json
 
-#: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice and a key.
-ELEMENT_STEPS, SPLICE_STEPS, KEY_STEPS = 5, 200, 60
+#: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice, a key and a message.
+ELEMENT_STEPS, SPLICE_STEPS, KEY_STEPS, MESSAGE_STEPS = 5, 30, 60, 200
 BYTES_PER_STEP = 32
 #: Maximum steps between two pauses. A command without a pause thus also fits into one log entry.
 SLICE_STEPS = 100_000
@@ -346,19 +346,20 @@ class StagedChanges(Savepoints):
         """Replaces the value of a key, and keeps its expiry and tags."""
         self.store(key, self._json_of(value), KEEP_EXPIRY, tags=self._tags(self.name(key)))
 
-    def splice(self, key: bytes, before: Collection, splice: Splice) -> Collection:
-        """Applies a splice and returns the new collection. `before` is the key's value, or empty for a missing key.
-        The key keeps its expiry and tags, but is removed if no element remains."""
+    def splice(self, key: bytes, before: Collection, splices: list[Splice]) -> Collection:
+        """Applies splices and returns the new collection. `before` is the key's value, or empty for a missing key.
+        The key keeps its expiry and tags, but is removed if no element remains. It counts as written even without
+        any splice."""
         self._check_upgraded()
-        self.spend(SPLICE_STEPS)
-        after, name = before.splice(*splice), self.name(key)
+        self.spend(KEY_STEPS + SPLICE_STEPS * len(splices))
+        after, name = before.splice_all(splices), self.name(key)
         self.intent.has_collections = True
         self.intent.counts.setdefault(name, before.root.count)
         if not after.root.count:
             self.remove(key)
             return after
         draft = self._draft(name, before)
-        changed, earlier = draft.after(splice, after), self.changes.get(name)
+        changed, earlier = draft.after(splices, after), self.changes.get(name)
         self.spend((changed.size - draft.size) // BYTES_PER_STEP)
         ttl_ms, is_claim = (KEEP_EXPIRY, False) if earlier is None else (earlier.ttl_ms, earlier.is_claim)
         self._change(name, StagedChange(changed, ttl_ms, self._tags(name), is_claim=is_claim))
@@ -386,7 +387,7 @@ class StagedChanges(Savepoints):
     def publish(self, message: Message) -> None:
         self._check_upgraded()
         size = len(message[1]) + len(message[2])
-        self.spend(SPLICE_STEPS)
+        self.spend(MESSAGE_STEPS)
         self.spend_bytes(size)
         self.messages.append(message)
 

@@ -5,48 +5,46 @@ change is `splice`, which replaces a range of positions and returns a new collec
 knowledge of Redis's commands. `services.cache.layouts` defines the elements of each type.
 
 The sequence is a B+ tree. A change copies only the path from the root to a leaf, and shares all other nodes with the
-old tree. So keeping an old collection, for a snapshot, a rename or an undo, needs no copy. Each leaf is *packed* into
-one msgpack string, which takes a fraction of the memory of separate objects.
+old tree. So keeping an old collection, for a snapshot, a rename or an undo, needs no copy.
 
 No result may depend on the shape of the tree, because a replica restored from a snapshot has a different shape.
 """
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from itertools import accumulate
-from operator import attrgetter
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from typing import cast, final
 
 from msgspec import Struct
 
-from mufakat_server.common.wire import known_unpacker, pack_known
+from mufakat_server.services.cache.replicated.leaves import Found, Leaf, NarrowLeaf, joined
+from mufakat_server.services.cache.replicated.leaves import Page as Page
 from mufakat_server.services.cache.replicated.limits import COLLECTION_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES
 
-#: Limits of a packed leaf. An element above the byte limit gets its own unpacked leaf, so that it is never copied.
-LEAF_COUNT_MAX, LEAF_BYTES_MAX = 48, 4096
 CHILDREN_MAX = 32
+#: A leaf that shrinks to this number of elements is joined with a neighbor, if they fit into one leaf.
+SPARSE_COUNT = 12
 #: A snapshot stores the elements in rows of at most this size. A single larger element gets its own row.
 ROW_COUNT_MAX, ROW_BYTES_MAX = 512, 32 << 10
 
-#: The keys and the values of consecutive elements.
-Page = tuple[list[bytes], list[bytes]]
 #: `(start, stop, keys, values)`: these elements replace the positions from `start` up to `stop`.
 Splice = tuple[int, int, list[bytes], list[bytes]]
 
-_unpack_page = known_unpacker(Page)
-_FIRST, _COUNT, _SIZE = attrgetter("first"), attrgetter("count"), attrgetter("size")
 
-
-class _Node(Struct, frozen=True, gc=False):
-    #: A list of child nodes, a packed `Page`, or the key and value of one large element.
-    content: "list[_Node] | bytes | tuple[bytes, bytes]"
-    #: The key of the first element.
+@final
+class _Branch(Struct, frozen=True, gc=False):
+    #: They all have the same height, and none is empty.
+    children: "list[_Node]"
+    #: The first key and the number of elements of each child. With these, a search by key needs no loop in Python.
+    firsts: tuple[bytes, ...]
+    counts: list[int]
     first: bytes
     count: int
     #: Total length of all keys and values.
     size: int
 
 
-_EMPTY = _Node(pack_known(([], [])), b"", 0, 0)
+_Node = _Branch | Leaf
+_EMPTY = NarrowLeaf(b"", 0)
 
 
 class Collection(Struct, frozen=True, gc=False):
@@ -68,23 +66,30 @@ class Collection(Struct, frozen=True, gc=False):
         """The total length of all keys and values."""
         return self.root.size
 
-    def find(self, key: bytes) -> tuple[int, bytes | None]:
+    def find(self, key: bytes) -> Found:
         """Returns (position, value) of `key`, or (insert position, None) if it is missing. Keys must be sorted."""
         node, position = self.root, 0
-        while isinstance(children := node.content, list):
-            index = bisect_right(children, key, 1, key=_FIRST) - 1
-            position += sum(map(_COUNT, children[:index]))
-            node = children[index]
-        keys, values = _open(node)
-        index = bisect_left(keys, key)
-        return position + index, values[index] if index < len(keys) and keys[index] == key else None
+        while type(node) is _Branch:
+            index = bisect_right(node.firsts, key, 1) - 1
+            position += sum(node.counts[:index])
+            node = node.children[index]
+        return node.find(key, position)
 
     def pages(self, start: int, stop: int, *, reverse: bool = False) -> Iterator[Page]:
         """Yields the elements from position `start` up to `stop`, one leaf at a time. With `reverse`, the last page
         comes first, but the order within a page does not change."""
-        return _pages(self.root, max(0, start), stop, reverse) if start < stop else iter(())
+        start, stop = max(0, start), min(stop, self.root.count)
+        while start < stop:
+            leaf, offset = self._leaf_at(stop - 1 if reverse else start)
+            end = offset + leaf.count
+            yield leaf.read(start - offset if start > offset else 0, stop - offset if stop < end else leaf.count)
+            start, stop = (start, offset) if reverse else (end, stop)
 
     def read(self, start: int, stop: int) -> Page:
+        if 0 <= start <= stop <= self.root.count:
+            leaf, offset = self._leaf_at(start)
+            if stop - offset <= leaf.count:
+                return leaf.read(start - offset, stop - offset)
         keys: list[bytes] = []
         values: list[bytes] = []
         for more_keys, more_values in self.pages(start, stop):
@@ -92,14 +97,40 @@ class Collection(Struct, frozen=True, gc=False):
             values += more_values
         return keys, values
 
+    def _leaf_at(self, position: int) -> tuple[Leaf, int]:
+        """Returns the leaf that contains a position, and the position of its first element."""
+        node, offset = self.root, 0
+        while type(node) is _Branch:
+            counts, index = node.counts, 0
+            if position >= (last := offset + node.count - counts[-1]):
+                index, offset = -1, last
+            else:
+                while position >= offset + counts[index]:
+                    offset += counts[index]
+                    index += 1
+            node = node.children[index]
+        return node, offset
+
     def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> "Collection":
         """Returns a collection in which these elements replace the positions from `start` up to `stop`."""
-        nodes = _splice(self.root, start, stop, keys, values)
-        while len(nodes) > 1:
-            nodes = _branches(nodes)
-        root = nodes[0] if nodes else _EMPTY
-        while isinstance(root.content, list) and len(root.content) == 1:
-            root = root.content[0]
+        return self.splice_all([(start, stop, keys, values)])
+
+    def splice_all(self, splices: Sequence[Splice]) -> "Collection":
+        """Applies the splices one after the other. This is fastest if they are sorted, in either direction."""
+        root, rest = self.root, [*splices]
+        rest.reverse()
+        while rest:
+            start, stop, keys, values = rest[-1]
+            if not 0 <= start <= stop <= root.count or len(keys) != len(values):
+                # No command produces such a splice, but the state machine must accept every log entry.
+                start = max(0, min(start, root.count))
+                rest[-1] = start, max(start, min(stop, root.count)), keys[: len(values)], values[: len(keys)]
+            nodes = _splice_run(root, 0, rest) if type(root) is _Branch else root.splice(*rest.pop())
+            while len(nodes) > 1:
+                nodes = _branches([*nodes])
+            root = nodes[0] if nodes else _EMPTY
+            while type(root) is _Branch and len(root.children) == 1:
+                root = root.children[0]
         return Collection(self.kind, root)
 
     def rows(self) -> Iterator[Page]:
@@ -121,96 +152,73 @@ def _rows(keys: list[bytes], values: list[bytes]) -> Iterator[Page]:
         yield keys, values
 
 
-def _open(leaf: _Node) -> Page:
-    """Returns the elements of a leaf in new lists."""
-    if isinstance(leaf.content, tuple):
-        return [leaf.content[0]], [leaf.content[1]]
-    assert isinstance(leaf.content, bytes), "the node is a leaf"
-    page: Page = _unpack_page(leaf.content)
-    return page
-
-
-def _pages(node: _Node, start: int, stop: int, reverse: bool) -> Iterator[Page]:
-    if not isinstance(node.content, list):
-        keys, values = _open(node)
-        yield keys[start:stop], values[start:stop]
-        return
-    needed, offset = [], 0
-    for child in node.content:
-        if offset >= stop:
+def _splice_run(branch: _Branch, base: int, rest: list[Splice]) -> Sequence[_Node]:
+    """Pops and applies splices as long as they are inside the branch, which is copied only once for all of them.
+    `base` is the position of its first element. Returns the nodes that replace it, which have the same height."""
+    children, counts, firsts = branch.children.copy(), branch.counts.copy(), branch.firsts
+    end, size = base + branch.count, branch.size
+    # The current child and its position. The search starts at the nearer end, and later at the previous splice.
+    index, offset = (0, base) if 2 * rest[-1][0] < base + end else (len(counts) - 1, end - counts[-1])
+    while rest:
+        start, stop, keys, values = rest[-1]
+        if not base <= start <= stop <= end or len(keys) != len(values):
             break
-        if offset + child.count > start:
-            needed.append((child, offset))
-        offset += child.count
-    for child, offset in reversed(needed) if reverse else needed:
-        yield from _pages(child, max(0, start - offset), stop - offset, reverse)
+        while start < offset:
+            index -= 1
+            offset -= counts[index]
+        while start >= (child_end := offset + counts[index]) and child_end < end:
+            index += 1
+            offset = child_end
+        child = children[index]
+        if stop > child_end:
+            # Remove the part that is in later children. The remaining splice is inside one child.
+            rest[-1] = start, child_end, keys, values
+            return _branches(children[: index + 1] + _without_first(children[index + 1 :], stop - child_end))
+        if type(child) is _Branch:
+            new = _splice_run(child, offset, rest)
+        else:
+            rest.pop()
+            new = child.splice(start - offset, stop - offset, keys, values)
+        if len(new) == 1 and ((node := new[0]).count > SPARSE_COUNT or node.count >= child.count):
+            children[index], counts[index] = node, node.count
+            end += node.count - child.count
+            size += node.size - child.size
+            if (start == offset or type(node) is _Branch) and (first := node.first) is not firsts[index]:
+                firsts = (*firsts[:index], first, *firsts[index + 1 :])
+            continue
+        low, high, new = _with_neighbor(children, index, new)
+        size += sum([each.size for each in new]) - sum([each.size for each in children[low:high]])
+        children[low:high], counts[low:high] = new, [each.count for each in new]
+        firsts = (*firsts[:low], *[each.first for each in new], *firsts[high:])
+        if not 0 < len(children) <= CHILDREN_MAX:
+            return _branches(children)
+        # Copy the lists to save memory: a list that has grown has unused slots.
+        children, counts = children.copy(), counts.copy()
+        index, offset, end = 0, base, base + sum(counts)
+    return [_Branch(children, firsts, counts, firsts[0], end - base, size)]
 
 
-def _splice(node: _Node, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> list[_Node]:
-    """Returns the nodes that replace `node`. They have the same height as `node`, and none of them is empty."""
-    children = node.content
-    if not isinstance(children, list):
-        all_keys, all_values = _open(node)
-        size = node.size + size_of(keys, values)
-        if start < stop:
-            size -= size_of(all_keys[start:stop], all_values[start:stop])
-        all_keys[start:stop], all_values[start:stop] = keys, values
-        return _leaves(all_keys, all_values, size)
-    # Find the child that contains `start`. Lists and streams usually change in the last or the first child.
-    first = len(children) - 1
-    offset = node.count - children[first].count
-    if start < children[0].count:
-        first = offset = 0
-    elif start < offset:
-        ends = [*accumulate(map(_COUNT, children))]
-        first = bisect_right(ends, start)
-        offset = ends[first - 1]
-    child = children[first]
-    new = _splice(child, start - offset, min(stop - offset, child.count), keys, values)
-    offset += child.count
-    if stop <= offset and len(new) == 1 and new[0].count > LEAF_COUNT_MAX // 4:
-        # The usual case: one child has changed, and needs neither a split nor a merge.
-        children = children.copy()
-        changed = children[first] = new[0]
-        count, size = node.count + changed.count - child.count, node.size + changed.size - child.size
-        return [_Node(children, children[0].first, count, size)]
-    end = first + 1
-    while end < len(children) and offset < stop:
-        if stop - offset < children[end].count:
-            new += _splice(children[end], 0, stop - offset, [], [])
-        offset += children[end].count
-        end += 1
-    children = [*children[:first], *new, *children[end:]]
-    # Merge small leaves only after a removal. After an insertion, a merge could rejoin a leaf that was just split.
-    if stop - start > len(keys):
-        _merge_leaves(children, first)
-        _merge_leaves(children, first - 1)
-    return _branches(children)
+def _with_neighbor(children: list[_Node], index: int, new: Sequence[_Node]) -> tuple[int, int, Sequence[_Node]]:
+    """Joins a single leaf, which replaces the child at `index`, with a neighbor if possible. Returns the range of the
+    children to replace, and their replacement."""
+    if len(new) == 1 and type(leaf := new[0]) is not _Branch:
+        leaves = cast("list[Leaf]", children)
+        if index + 1 < len(leaves) and (both := joined(leaf, leaves[index + 1])):
+            return index, index + 2, both
+        if index and (both := joined(leaves[index - 1], leaf)):
+            return index - 1, index + 1, both
+    return index, index + 1, new
 
 
-def _merge_leaves(nodes: list[_Node], index: int) -> None:
-    """Joins the nodes at `index` and `index + 1` if they are leaves that fit into one."""
-    if 0 <= index < len(nodes) - 1 and isinstance(nodes[index].content, bytes):
-        left, right = nodes[index], nodes[index + 1]
-        if left.count + right.count <= LEAF_COUNT_MAX and left.size + right.size <= LEAF_BYTES_MAX:
-            (keys, values), (more_keys, more_values) = _open(left), _open(right)
-            nodes[index : index + 2] = _leaves(keys + more_keys, values + more_values, left.size + right.size)
-
-
-def _leaves(keys: list[bytes], values: list[bytes], size: int | None = None) -> list[_Node]:
-    """Packs the elements into leaves. `size` is their total length, if it is known."""
-    count = len(keys)
-    if not count:
-        return []
-    if count <= LEAF_COUNT_MAX:
-        size = size_of(keys, values) if size is None else size
-        if size <= LEAF_BYTES_MAX:
-            # Copy the packed bytes to save memory: up to a third of the encoder's buffer is unused.
-            return [_Node(bytes(memoryview(pack_known((keys, values)))), keys[0], count, size)]
-        if count == 1:
-            return [_Node((keys[0], values[0]), keys[0], 1, size)]
-    half = count // 2
-    return _leaves(keys[:half], values[:half]) + _leaves(keys[half:], values[half:])
+def _without_first(nodes: list[_Node], count: int) -> list[_Node]:
+    """Returns the nodes without their first `count` elements."""
+    for index, node in enumerate(nodes):
+        if count < node.count:
+            if type(node) is _Branch:
+                return _branches(_without_first(node.children, count)) + nodes[index + 1 :]
+            return [*node.splice(0, count, [], []), *nodes[index + 1 :]]
+        count -= node.count
+    return []
 
 
 def _branches(children: list[_Node]) -> list[_Node]:
@@ -219,4 +227,5 @@ def _branches(children: list[_Node]) -> list[_Node]:
         return _branches(children[:half]) + _branches(children[half:])
     if not children:
         return []
-    return [_Node(children, children[0].first, sum(map(_COUNT, children)), sum(map(_SIZE, children)))]
+    firsts, counts = tuple([child.first for child in children]), [child.count for child in children].copy()
+    return [_Branch(children, firsts, counts, firsts[0], sum(counts), sum([child.size for child in children]))]

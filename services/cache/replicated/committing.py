@@ -260,8 +260,7 @@ def apply_edit(context: ApplyContext, edit: Edit, base: bytes | Collection | Non
     edited = Collection(intern(kind), base.root) if isinstance(base, Collection) else Collection(intern(kind))
     for splice in splices:
         context.work += SPLICE_WORK + len(splice[2]) // ELEMENTS_PER_WORK
-        edited = edited.splice(*splice)
-    return edited
+    return edited.splice_all(splices)
 
 
 def _expiring_category(before: Line | None, is_claimed: bool) -> int:

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from mufakat_server.services.cache.replicated import collection
+from mufakat_server.services.cache.replicated import collection, leaves
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.redis.drafts import MERGED_MAX, Draft
 
@@ -13,7 +13,9 @@ from mufakat_server.services.redis.drafts import MERGED_MAX, Draft
 @pytest.fixture(autouse=True)
 def small_nodes(monkeypatch):
     """A few hundred elements then give a tree of several levels."""
-    for name, value in {"LEAF_COUNT_MAX": 4, "LEAF_BYTES_MAX": 60, "CHILDREN_MAX": 3, "ROW_BYTES_MAX": 200}.items():
+    for name, value in {"LEAF_COUNT_MAX": 4, "LEAF_BYTES_MAX": 60, "NARROW_MAX": 21}.items():
+        monkeypatch.setattr(leaves, name, value)
+    for name, value in {"SPARSE_COUNT": 1, "CHILDREN_MAX": 3, "ROW_BYTES_MAX": 200}.items():
         monkeypatch.setattr(collection, name, value)
 
 
@@ -42,6 +44,53 @@ def test_splices_and_reads_match_a_list_and_leave_older_versions_unchanged(seed)
         assert (value.count, value.size) == (len(model), sum(len(key + data) for key, data in model))
 
     assert all(elements_of(value) == model for value, model in versions[::10])
+
+
+def checked_height(node):
+    """Checks that each branch describes its children correctly."""
+    if not isinstance(node, collection._Branch):
+        keys, values = node.read(0, node.count)
+        assert (node.first, node.size) == (keys[0], collection.size_of(keys, values))
+        assert node.count == 1 or (node.count <= leaves.LEAF_COUNT_MAX and node.size <= leaves.LEAF_BYTES_MAX)
+        return 0
+    assert [node] == collection._branches(node.children)
+    (height,) = {*map(checked_height, node.children)}
+    return height + 1
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_many_splices_at_once_match_a_list(seed, monkeypatch):
+    if seed % 2:
+        monkeypatch.undo()
+    random, value, model = Random(seed), Collection("list"), []
+    for _ in range(60):
+        before, old_model, splices = value, model.copy(), []
+        for _ in range(random.randrange(30)):
+            start, stop, keys, values = random_splice(random, len(model))
+            values = [each if random.randrange(50) else bytes(random.choice([253, 254, 6000])) for each in values]
+            model[start:stop] = zip(keys, values, strict=True)
+            splices.append((start, stop, keys, values))
+
+        value = value.splice_all(splices)
+
+        assert (elements_of(value), elements_of(before)) == (model, old_model)
+        assert not model or checked_height(value.root) < 15
+
+
+def test_leaves_are_joined_when_most_elements_are_removed(monkeypatch):
+    monkeypatch.undo()
+    value = Collection("list").splice(0, 0, [b""] * 1000, [b"a"] * 1000)
+
+    value = value.splice_all([(at, at + 1, [], []) for at in reversed(range(1000)) if at % 20])
+
+    assert len([*value.pages(0, 50)]) <= 5
+
+
+@pytest.mark.parametrize("splice", [(-3, -1, [], []), (9, 2, [], []), (4, 4, [b"k"], []), (4, 4, [], [b"v"])])
+def test_malformed_splices_do_not_fail(splice):
+    value = Collection("list").splice(0, 0, [b""] * 30, [b"a"] * 30)
+
+    assert elements_of(value.splice_all([(4, 4, [], []), splice])) == elements_of(value)
 
 
 def test_find_matches_a_sorted_list():
@@ -81,7 +130,7 @@ def test_the_merged_splices_of_a_draft_give_the_same_collection(seed):
         draft = Draft(base, "key")
         for _ in range(random.randint(1, 6)):
             splice = random_splice(random, draft.value.count)
-            draft = draft.after(splice, draft.value.splice(*splice))
+            draft = draft.after([splice], draft.value.splice(*splice))
 
         for splice in draft.edit("key")[3]:
             base = base.splice(*splice)
@@ -96,7 +145,7 @@ def test_many_insertions_become_a_few_splices_of_bounded_size(step, is_rewritten
     draft, spent = Draft(value, "key"), []
     for number in range(1100):
         splice = step * number, step * number, [b""], [b"%d" % number]
-        draft = draft.after(splice, draft.value.splice(*splice))
+        draft = draft.after([splice], draft.value.splice(*splice))
 
     _, _, base, splices = draft.edit("key", spent.append)
 
