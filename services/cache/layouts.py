@@ -52,7 +52,8 @@ SHOWN_MAX, SHOWN_BYTES_MAX = 1000, 256 << 10
 WHOLE_BYTES_MAX, SHARED_WHOLE_BYTES_MAX = 8 << 20, 2 << 20
 
 _DOUBLE = struct.Struct(">d")
-_SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+_ALL_BITS = (1 << 64) - 1
+_INVERTED = bytes(range(255, -1, -1))
 
 unpack_fields = known_unpacker(list[bytes])
 
@@ -67,14 +68,14 @@ def hashed(member: bytes) -> bytes:
 
 
 def score_bytes(score: float) -> bytes:
+    """Returns the IEEE 754 bytes with the sign bit inverted, or with all bits inverted for a negative score."""
     # Adding 0.0 turns -0.0 into 0.0. The two are equal, so they need the same bytes.
-    bits = int.from_bytes(_DOUBLE.pack(score + 0.0))
-    return (bits ^ (_ALL_BITS if bits & _SIGN else _SIGN)).to_bytes(SCORE_BYTES)
+    return _DOUBLE.pack(score).translate(_INVERTED) if score < 0 else _DOUBLE.pack(-(score + 0.0))
 
 
 def score_of(encoded: bytes) -> float:
-    bits = int.from_bytes(encoded)
-    score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(SCORE_BYTES))[0]
+    is_negative = encoded[0] < 0x80
+    score: float = _DOUBLE.unpack(encoded.translate(_INVERTED))[0] if is_negative else -_DOUBLE.unpack(encoded)[0]
     return score
 
 

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, hashed
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
+from mufakat_server.services.cache.replicated.leaves import Found
 from mufakat_server.services.redis.drafts import is_rewrite_faster
 from mufakat_server.services.redis.numbers import scan_words
 from mufakat_server.services.redis.pacing import (
@@ -27,20 +28,21 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
 #: The steps for reading one page of elements, and for finding one element by its key.
-PAGE_STEPS, FIND_STEPS = 100, 80
+PAGE_STEPS, FIND_STEPS = 60, 30
+#: The steps for packing one element of a long splice.
+PACK_STEPS = 3
 #: Maximum steps for matching one text against a glob pattern. The match blocks the event loop.
 MATCH_STEPS_MAX = 2_000_000
 #: Each element counts as this many more bytes, so that a transaction or script cannot collect empty ones without end.
 ELEMENT_BYTES = 16
 #: Reading this many consecutive elements takes as long as finding one by its key.
-READ_PER_FIND = 16
+READ_PER_FIND = 12
 #: Up to this number of keys or splices are handled one by one.
 SINGLY_MAX = 8
+#: Up to this number of elements are read without a pause.
+AT_ONCE_MAX = 64
 #: Bounds for `COUNT` in `HSCAN`, `SSCAN` and `ZSCAN`. The minimum makes one call enough for a small collection.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
-
-#: `(position, value)` of an element. For a missing element: `(position at which to insert it, None)`.
-Found = tuple[int, bytes | None]
 
 
 class ReplyRoom:
@@ -69,16 +71,15 @@ class Container:
     Raises `RedisError` if the key has another type. A command must not use two containers for one key together.
     """
 
-    __slots__ = ("key", "staged", "value")
+    __slots__ = ("count", "key", "staged", "value")
+    #: The default for `kind`.
+    KIND = ""
 
-    def __init__(self, staged: StagedChanges, key: bytes, kind: str) -> None:
+    def __init__(self, staged: StagedChanges, key: bytes, kind: str = "") -> None:
         self.staged = staged
         self.key = key
-        self.value = staged.collection(key, kind)
-
-    @property
-    def count(self) -> int:
-        return self.value.root.count
+        self.value = staged.collection(key, kind or self.KIND)
+        self.count = self.value.root.count
 
     def find(self, key: bytes) -> Found:
         self.staged.spend(FIND_STEPS)
@@ -90,28 +91,31 @@ class Container:
 
     def values_of(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Returns the value of each key, or None if it is missing."""
-        if len(keys) <= SINGLY_MAX:
-            return [self.find(key)[1] for key in keys]
-        if not self.count:
-            return [None] * len(keys)
-        values: dict[bytes, bytes | None] = {}
-        for chunk in chunks(self.staged, ordered(self.staged, keys)):
-            for key, (_, value) in zip(paced_strings(self.staged, chunk), self._find_all(chunk), strict=True):
-                values[key] = value
-        return [values[key] for key in paced(self.staged, keys)]
+        found = self.find_all(keys)
+        return [found[key][1] for key in paced(self.staged, keys)]
 
-    def _find_all(self, keys: list[bytes]) -> list[Found]:
-        """Like `find` for each key of a sorted chunk, but faster if the keys are close together."""
-        if len(keys) > SINGLY_MAX:
-            start, stop = self.rank(keys[0]), self.rank(keys[-1]) + 1
-            if stop - start <= READ_PER_FIND * len(keys):
-                present, values = self.load(start, stop)
-                found: list[Found] = []
-                for key in keys:
-                    index = bisect_left(present, key)
-                    found.append((start + index, values[index] if present[index : index + 1] == [key] else None))
-                return found
-        return [*map(self.find, keys)]
+    def find_all(self, keys: Collection[bytes]) -> dict[bytes, Found]:
+        """Works like `find` for each key, but is faster if the keys are close together."""
+        staged, found = self.staged, {}
+        if not self.count:
+            return dict.fromkeys(paced_strings(staged, keys), (0, None))
+        if len(keys) > CHUNK_ITEMS:
+            for chunk in chunks(staged, ordered(staged, keys)):
+                found.update(self.find_all(chunk))
+            return found
+        if len(keys) <= SINGLY_MAX:
+            for key in keys:
+                found[key] = self.find(key)
+            return found
+        start, stop = self.rank(min(keys)), self.rank(max(keys)) + 1
+        if stop - start > READ_PER_FIND * len(keys):
+            staged.spend((FIND_STEPS - ITEM_STEPS) * len(keys))
+            return {key: self.value.find(key) for key in paced_strings(staged, keys)}
+        present, values = self.load(start, stop)
+        for key in paced_strings(staged, keys):
+            index = bisect_left(present, key)
+            found[key] = start + index, values[index] if present[index : index + 1] == [key] else None
+        return found
 
     def pages(self, start: int, stop: int, *, reverse: bool = False) -> Iterator[Page]:
         """Yields the elements from position `start` up to `stop`, in pages of `(keys, values)`."""
@@ -138,8 +142,21 @@ class Container:
 
     def read(self, start: int, stop: int) -> Page:
         """Works like `load`, and counts the elements against the request limits."""
-        count_elements(self.staged, max(0, min(stop, self.count) - start))
-        return self.load(start, stop, is_reply=True)
+        count = (stop if stop < self.count else self.count) - start
+        if count <= 0:
+            return [], []
+        if count > AT_ONCE_MAX:
+            count_elements(self.staged, count)
+            return self.load(start, stop, is_reply=True)
+        self.staged.spend_elements(count)
+        keys, values = page = self.value.read(start, start + count)
+        self.staged.spend_bytes(ELEMENT_BYTES * count + sum(map(len, keys + values)))
+        return page
+
+    def apply(self, splices: list[Splice]) -> None:
+        """Applies splices without a pause. The key counts as written, for example for `WATCH`, even without any."""
+        self.value = self.staged.splice(self.key, self.value, splices)
+        self.count = self.value.root.count
 
     def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> None:
         if len(keys) > CHUNK_ITEMS:
@@ -147,23 +164,25 @@ class Container:
                 self.splice(start, stop, some_keys, some_values)
                 start = stop = start + len(some_keys)
         elif keys or start < stop:
-            self.staged.spend(ITEM_STEPS * len(keys))
-            self.value = self.staged.splice(self.key, self.value, [(start, stop, keys, values)])
+            self.staged.spend(PACK_STEPS * len(keys))
+            self.apply([(start, stop, keys, values)])
 
-    def _splice_all(self, splices: list[Splice]) -> None:
-        """Applies splices that are sorted by position. If they are close together, rewrites their range instead."""
+    def _arranged(self, splices: list[Splice]) -> list[Splice]:
+        """Prepares sorted splices, whose positions all refer to the current collection, for `apply`. If they are
+        close together, one splice rewrites their range instead."""
+        # Start at the end, so that the positions of the remaining splices stay valid.
+        splices.reverse()
         if len(splices) > SINGLY_MAX:
-            first, end = splices[0][0], splices[-1][1]
+            first, end = splices[-1][0], splices[0][1]
             if is_rewrite_faster(len(splices), end - first, 0):
                 keys, values = self.load(first, end)
                 if is_rewrite_faster(len(splices), end - first, size_of(keys, values)):
-                    for start, stop, new_keys, new_values in reversed(splices):
+                    for start, stop, new_keys, new_values in splices:
                         replaced = slice(start - first, stop - first)
                         keys[replaced], values[replaced] = new_keys, new_values
-                    splices = [(first, end, keys, values)]
-        # Start at the end, so that the positions of the remaining splices stay valid.
-        for splice in reversed(splices):
-            self.splice(*splice)
+                    self.staged.spend(PACK_STEPS * len(keys))
+                    return [(first, end, keys, values)]
+        return splices
 
     def cut_all(self, positions: Iterable[int]) -> int:
         """Removes the elements at these ascending positions, and returns their number. All positions refer to the
@@ -174,41 +193,45 @@ class Container:
             for position in chunk:
                 at = position - removed
                 splices.append((splices.pop()[0] if splices and splices[-1][1] == at else at, at + 1, [], []))
-            self._splice_all(splices)
+            self.apply(self._arranged(splices))
             removed += len(chunk)
         return removed
 
     def cut(self, start: int, stop: int) -> None:
-        self.splice(start, stop, [], [])
+        if start < stop:
+            self.apply([(start, stop, [], [])])
 
-    def put(self, key: bytes, value: bytes) -> None:
+    def put(self, key: bytes, value: bytes) -> bool:
+        """Sets the value of a key, and returns whether the key is new."""
         position, before = self.find(key)
-        self.splice(position, position + (before is not None), [key], [value])
+        self.apply([] if value == before else [(position, position + (before is not None), [key], [value])])
+        return before is None
 
     def update(self, changes: Mapping[bytes, bytes | None]) -> int:
-        """Sets the values of these keys; None removes a key. Returns how many of the keys existed."""
-        keys = ordered(self.staged, changes)
-        if len(keys) <= CHUNK_ITEMS:
-            return self._update(keys, changes)
-        return sum(self._update(chunk, changes) for chunk in chunks(self.staged, keys))
+        """Sets the values of these keys; None removes a key. Returns by how much the number of elements has grown."""
+        before = self.count
+        if len(changes) > CHUNK_ITEMS:
+            for chunk in chunks(self.staged, ordered(self.staged, changes)):
+                self.update({key: changes[key] for key in chunk})
+        elif splices := self.splices_for(changes, self.find_all(changes)):
+            self.apply(splices)
+        return self.count - before
 
-    def _update(self, keys: list[bytes], changes: Mapping[bytes, bytes | None]) -> int:
-        existed = 0
+    def splices_for(self, changes: Mapping[bytes, bytes | None], found: Mapping[bytes, Found]) -> list[Splice]:
+        """Returns the splices for one chunk of an `update`. `found` is the result of `find_all`."""
         splices: list[Splice] = []
-        for key, (position, before) in zip(keys, self._find_all(keys), strict=True):
-            value = changes[key]
-            existed += before is not None
-            if not value and value == before:
-                # Nothing changes: the key to remove is missing, or the member to add is already in the set.
+        stop = -1
+        for key in sorted(changes):
+            value, (position, before) = changes[key], found[key]
+            if value == before:
                 continue
-            is_adjacent = splices and splices[-1][1] == position
-            first, _, new_keys, new_values = splices.pop() if is_adjacent else (position, position, [], [])
+            start, _, keys, values = splices.pop() if position == stop else (position, position, [], [])
             if value is not None:
-                new_keys.append(key)
-                new_values.append(value)
-            splices.append((first, position + (before is not None), new_keys, new_values))
-        self._splice_all(splices)
-        return existed
+                keys.append(key)
+                values.append(value)
+            stop = position if before is None else position + 1
+            splices.append((start, stop, keys, values))
+        return self._arranged(splices)
 
     def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
         """Runs one call of a scan. Returns the next cursor and the matching `(member, value)` pairs.
@@ -250,12 +273,12 @@ def count_elements(staged: StagedChanges, count: int) -> None:
 
 def accept(staged: StagedChanges, strings: Sequence[bytes], per_element: int = 1) -> int:
     """Checks the strings that a client wants to store against the request limits. Returns their total length."""
-    count_elements(staged, len(strings) // per_element)
-    size, limits = sum(map(len, paced(staged, strings))), staged.limits
-    bytes_max = limits.element_bytes
+    count, limits = len(strings) // per_element, staged.limits
+    staged.spend_elements(count)
+    size, bytes_max = sum(map(len, strings if count <= CHUNK_ITEMS else paced(staged, strings))), limits.element_bytes
     if size > bytes_max and (longest := max(map(len, paced(staged, strings)))) > bytes_max:
         raise RedisError(f"ERR {limits.exceeded('value_bytes', f'an element has {longest} bytes')}")
-    staged.spend_bytes(size)
+    staged.spend_bytes(size + ELEMENT_BYTES * count)
     return size
 
 
@@ -296,8 +319,9 @@ def replace(staged: StagedChanges, key: bytes, kind: str, keys: list[bytes], val
 
 def span(first: int, last: int, count: int) -> tuple[int, int]:
     """Converts inclusive indexes, which count from the end if they are negative, to `(start, stop)`."""
-    start = min(count, max(0, first + count) if first < 0 else first)
-    return start, max(start, min(count, 1 + (last + count if last < 0 else last)))
+    start = max(0, first + count) if first < 0 else first if first < count else count
+    stop = last + count + 1 if last < 0 else last + 1 if last < count else count
+    return start, stop if stop > start else start
 
 
 def sample(container: Container, start: int, stop: int, count: int) -> Page:

@@ -13,7 +13,7 @@ from mufakat_server.services.cache.replicated.commands import Edit
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
 #: One splice takes about as long as rewriting this many unchanged elements, or this many bytes of them.
-REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_PER_SPLICE_MAX = 8, 256
+REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_PER_SPLICE_MAX = 5, 256
 #: Above this number of splices, the log entry holds the whole collection if replicas can load that faster.
 REWRITTEN_SPLICES_MIN = 500
 #: Maximum number of elements of a merged splice. Inserting at its start again and again would take quadratic time.

@@ -1,12 +1,12 @@
 """Parses numbers and command options in the same way as Redis."""
 
 from decimal import Decimal, InvalidOperation
-from math import isinf, isnan, nan
+from math import isfinite
 
 from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.values import NUMBER_MAX, whole_number
+from mufakat_server.services.redis.values import NUMBER_MAX, NUMBER_MIN, whole_number
 
 #: A float increment, such as `INCRBYFLOAT`, rejects operands whose decimal exponent is above 300 or below -300.
 _DIGITS_MAX = 300
@@ -15,6 +15,8 @@ _SUM_DIGITS = Decimal(1).scaleb(-17)
 #: Maximum number of words in the options of a command, which are parsed without a pause. Only a command that repeats
 #: its options can have so many.
 OPTION_WORDS_MAX = 30_000
+#: Python accepts it in numbers, and Redis does not.
+_UNDERSCORE = ord("_")
 
 
 def check_option_count(count: int) -> None:
@@ -60,10 +62,9 @@ def draw_count(words: list[bytes], option: bytes) -> int:
 
 
 def checked_sum(number: int, by: int) -> bytes:
-    total = b"%d" % (number + by)
-    if whole_number(total) is None:
+    if not NUMBER_MIN <= number + by <= NUMBER_MAX:
         raise RedisError("ERR increment or decrement would overflow")
-    return total
+    return b"%d" % (number + by)
 
 
 def scan_words(words: list[bytes], valued: str) -> tuple[int, int, dict[str, bytes]]:
@@ -88,8 +89,8 @@ def double(text: bytes, problem: str = "value is not a valid float") -> float:
     try:
         number = float(text)
     except ValueError:
-        number = nan
-    if isnan(number) or b"_" in text or text != text.strip() or (isinf(number) and b"inf" not in text.lower()):
+        raise RedisError(f"ERR {problem}") from None
+    if _UNDERSCORE in text or text != text.strip() or not (isfinite(number) or b"inf" in text.lower()):
         raise RedisError(f"ERR {problem}")
     return number
 
@@ -99,7 +100,7 @@ def decimal(text: bytes, problem: str = "value is not a valid float") -> Decimal
         number = Decimal(text.decode("ascii"))
     except (UnicodeDecodeError, InvalidOperation):
         number = Decimal("nan")
-    if number.is_nan() or b"_" in text or text != text.strip():
+    if number.is_nan() or _UNDERSCORE in text or text != text.strip():
         raise RedisError(f"ERR {problem}")
     return number
 

@@ -21,7 +21,7 @@ from mufakat_server.services.cache.layouts import (
     unpack_fields,
 )
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.redis.containers import ELEMENT_BYTES, Container, ReplyRoom, count_elements
+from mufakat_server.services.redis.containers import ELEMENT_BYTES, FIND_STEPS, Container, ReplyRoom, count_elements
 from mufakat_server.services.redis.pacing import CHUNK_ITEMS, ITEM_STEPS, chunks, ordered, paced, paced_strings
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
@@ -119,16 +119,14 @@ class Stream(Container):
     """A stream. Its `State` is the last element, so one splice can both append an entry and replace the state."""
 
     __slots__ = ()
-
-    def __init__(self, staged: StagedChanges, key: bytes) -> None:
-        super().__init__(staged, key, STREAM)
+    KIND = STREAM
 
     @property
     def state(self) -> State:
-        packed = self.find(STREAM_STATE)[1]
-        if packed is None:
+        if not self.count:
             return State()
-        last_id, deleted_id, added = _unpack(packed)
+        self.staged.spend(FIND_STEPS)
+        last_id, deleted_id, added = _unpack(self.value.read(self.count - 1, self.count)[1][0])
         return State(int.from_bytes(last_id), int.from_bytes(deleted_id), added)
 
     def save(self, state: State, fields: list[bytes] | None = None) -> None:
@@ -138,7 +136,7 @@ class Stream(Container):
         if fields is not None:
             self.staged.intent.enqueues = True
             keys, values = [ENTRY + last_id, *keys], [pack_known(fields), *values]
-        self.splice(max(0, self.count - 1), self.count, keys, values)
+        self.apply([(max(0, self.count - 1), self.count, keys, values)])
 
     def positions(self, first: int = 0, last: int = ID_MAX, prefix: bytes = ENTRY) -> tuple[int, int]:
         """Returns the index range `(start, stop)` of the elements with `prefix` and an id from `first` to `last`."""
@@ -189,7 +187,7 @@ class Stream(Container):
     def remove(self, numbers: list[int]) -> tuple[int, int]:
         """Removes entries. Returns how many of them existed, and the highest id of those."""
         found = [number for number, packed in self.look_up(ordered(self.staged, numbers)) if packed is not None]
-        count = self.update({_key(ENTRY, number): None for number in paced(self.staged, found)})
+        count = -self.update({_key(ENTRY, number): None for number in paced(self.staged, found)})
         return count, found[-1] if found else 0
 
     def put_named(self, prefix: bytes, name: bytes, value: bytes) -> None:

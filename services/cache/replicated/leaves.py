@@ -11,7 +11,7 @@ from msgspec import Struct
 from mufakat_server.common.wire import known_unpacker, pack_known
 
 #: Limits of a leaf. An element above the byte limit gets its own unpacked leaf, so that it is never copied.
-LEAF_COUNT_MAX, LEAF_BYTES_MAX = 54, 5120
+LEAF_COUNT_MAX, LEAF_BYTES_MAX = 54, 5000
 #: The *width* of an element is the length of its key plus the length of its value. This width fits into one byte.
 NARROW_MAX = 255
 

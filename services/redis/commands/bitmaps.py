@@ -11,7 +11,7 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import BITMAP, BITMAP_PAGE_BYTES
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.redis.containers import FIND_STEPS, Container, count_elements, replace
+from mufakat_server.services.redis.containers import PAGE_STEPS, Container, count_elements, replace
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import choice, integer
 from mufakat_server.services.redis.pacing import paced
@@ -50,6 +50,7 @@ class Bitmap(Container):
         if isinstance(stored, bytes):
             staged.spend(len(stored) // _STEP_BYTES)
             self.staged, self.key, self.value, self._plain = staged, key, Collection(BITMAP), from_json(stored)
+            self.count = 0
         else:
             super().__init__(staged, key, BITMAP)
             self._plain = b""
@@ -60,7 +61,7 @@ class Bitmap(Container):
 
     def get(self, start: int, stop: int) -> bytes:
         """Returns a range of bytes. The bytes after the end of the string are 0."""
-        self.staged.spend(FIND_STEPS + (stop - start) // _STEP_BYTES)
+        self.staged.spend(PAGE_STEPS + (stop - start) // _STEP_BYTES)
         if not self.count:
             return self._plain[start:stop].ljust(stop - start, b"\0")
         first, skipped = divmod(start, BITMAP_PAGE_BYTES)
@@ -191,7 +192,7 @@ def _field_operations(staged: StagedChanges, words: Arguments) -> list[_FieldOpe
     operations: list[_FieldOperation] = []
     overflow, at = b"WRAP", 0
     while at < len(words):
-        staged.spend(FIND_STEPS)
+        staged.spend(PAGE_STEPS)
         name = words[at].upper()
         count = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}.get(name, len(words))
         given, at = words[at + 1 : at + 1 + count], at + 1 + count

@@ -1,11 +1,10 @@
 """Implements the Redis hash commands."""
 
-from collections.abc import Mapping, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from typing import Any
 
 from mufakat_server.services.cache.layouts import HASH, SMALL_HASH, hashed
-from mufakat_server.services.cache.replicated.collection import Collection, Page
+from mufakat_server.services.cache.replicated.collection import Collection, Page, Splice
 from mufakat_server.services.redis.containers import (
     FIND_STEPS,
     Container,
@@ -19,7 +18,7 @@ from mufakat_server.services.redis.containers import (
 )
 from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.numbers import checked_sum, decimal, draw_count, integer, sum_text
-from mufakat_server.services.redis.pacing import paced, paced_dict, paced_strings
+from mufakat_server.services.redis.pacing import STEP_BYTES, paced, paced_dict, paced_strings
 from mufakat_server.services.redis.replies import OK, Pairs, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
@@ -31,16 +30,18 @@ SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 
 class Hash(Container):
     __slots__ = ()
-
-    def __init__(self, staged: StagedChanges, key: bytes) -> None:
-        super().__init__(staged, key, SMALL_HASH)
+    KIND = SMALL_HASH
 
     @property
     def is_small(self) -> bool:
         return self.value.kind == SMALL_HASH
 
     def get(self, field: bytes) -> bytes | None:
-        return self.get_all([field])[0]
+        if self.value.kind == HASH:
+            self.staged.spend(FIND_STEPS + len(field) // STEP_BYTES)
+            return self.value.find(hashed(field))[1]
+        fields, values = self._small()
+        return values[fields.index(field)] if field in fields else None
 
     def get_all(self, fields: Sequence[bytes]) -> list[bytes | None]:
         if self.is_small:
@@ -53,33 +54,45 @@ class Hash(Container):
     def set_all(self, words: Sequence[bytes]) -> int:
         """Stores `field value field value ...`, and returns how many of the fields are new."""
         size = accept(self.staged, words, per_element=2)
-        pairs = paced_dict(self.staged, words)
+        if len(words) == 2 and self.value.kind == HASH:
+            return int(self.put(hashed(words[0]), words[1]))
+        pairs, count = paced_dict(self.staged, words), self.count
         if self.is_small:
             fields, values = self._small()
-            new = [field for field in islice(pairs, SMALL_COUNT_MAX + 1) if field not in fields]
-            if len(fields) + len(new) <= SMALL_COUNT_MAX and self.value.size + size <= SMALL_BYTES_MAX:
-                return self._set_small(pairs, fields, new)
+            fits = len(pairs) <= SMALL_COUNT_MAX and self.value.size + size <= SMALL_BYTES_MAX
+            if fits and (count + len(pairs) <= SMALL_COUNT_MAX or len({*fields, *pairs}) <= SMALL_COUNT_MAX):
+                self.apply(_small_splices(pairs, fields, values))
+                return self.count - count
             rows = sorted(zip(map(hashed, fields), values, strict=True))
             self.value = Collection(HASH, self.value.root)
             self.splice(0, len(rows), [key for key, _ in rows], [value for _, value in rows])
-        return len(pairs) - self.update(dict(zip(hashed_all(self.staged, pairs), pairs.values(), strict=True)))
-
-    def _set_small(self, pairs: Mapping[bytes, bytes], fields: list[bytes], new: list[bytes]) -> int:
-        if len(new) < len(pairs):
-            for position in [fields.index(field) for field in pairs if field in fields]:
-                self.splice(position, position + 1, [fields[position]], [pairs[fields[position]]])
-        self.splice(len(fields), len(fields), new, [pairs[field] for field in new])
-        return len(new)
+        before = self.value
+        added = self.update(dict(zip(hashed_all(self.staged, pairs), pairs.values(), strict=True)))
+        if self.value is before:
+            # Redis reports a write even if all fields already have these values.
+            self.apply([])
+        return added
 
     def remove_all(self, fields: Sequence[bytes]) -> int:
         if not self.is_small:
-            return self.update(dict.fromkeys(hashed_all(self.staged, fields)))
+            return -self.update(dict.fromkeys(hashed_all(self.staged, fields)))
         removed = set(paced_strings(self.staged, fields))
         return self.cut_all(position for position, field in enumerate(self._small()[0]) if field in removed)
 
     def _small(self) -> Page:
         self.staged.spend(FIND_STEPS + self.count)
         return self.value.read(0, self.count)
+
+
+def _small_splices(pairs: dict[bytes, bytes], fields: list[bytes], values: list[bytes]) -> list[Splice]:
+    """Returns the splices that store `pairs` in a small hash. Removes the existing fields from `pairs`."""
+    splices: list[Splice] = []
+    for position, field in enumerate(fields):
+        if field in pairs and (value := pairs.pop(field)) != values[position]:
+            splices.append((position, position + 1, [field], [value]))
+    if pairs:
+        splices.append((len(fields), len(fields), [*pairs], [*pairs.values()]))
+    return splices
 
 
 @data("hset", -4, writes=True)

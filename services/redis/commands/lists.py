@@ -27,9 +27,7 @@ _SIDES = (b"LEFT", b"RIGHT")
 
 class List(Container):
     __slots__ = ()
-
-    def __init__(self, staged: StagedChanges, key: bytes) -> None:
-        super().__init__(staged, key, LIST)
+    KIND = LIST
 
     def insert(self, position: int, elements: list[bytes]) -> None:
         self.splice(position, position, [b""] * len(elements), elements)
@@ -67,7 +65,7 @@ class List(Container):
 @data("rpushx", -3, writes=True)
 def push(staged: StagedChanges, arguments: Arguments) -> Any:
     name, found = arguments[0].upper(), List(staged, arguments[1])
-    if name.endswith(b"X") and not found.count:
+    if not found.count and name.endswith(b"X"):
         return 0
     accept(staged, arguments[2:])
     if name.startswith(b"L"):
@@ -197,7 +195,13 @@ def linsert(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("lrem", 4, writes=True)
 def lrem(staged: StagedChanges, arguments: Arguments) -> Any:
     count, found = integer(arguments[2]), List(staged, arguments[1])
-    positions = islice(found.positions(arguments[3], reverse=count < 0), min(abs(count), found.count) or None)
+    positions = found.positions(arguments[3], reverse=count < 0)
+    if abs(count) == 1:
+        # Job queues remove each finished job in this way.
+        if (position := next(positions, None)) is not None:
+            found.cut(position, position + 1)
+        return int(position is not None)
+    positions = islice(positions, min(abs(count), found.count) or None)
     return found.cut_all(reversed([*positions]) if count < 0 else positions)
 
 

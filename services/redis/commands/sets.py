@@ -35,13 +35,13 @@ def members_of(staged: StagedChanges, keys: list[bytes]) -> list[bytes]:
 def sadd(staged: StagedChanges, arguments: Arguments) -> Any:
     accept(staged, arguments[2:])
     added = dict.fromkeys(hashed_all(staged, arguments[2:]), b"")
-    return len(added) - Container(staged, arguments[1], SET).update(added)
+    return Container(staged, arguments[1], SET).update(added)
 
 
 @data("srem", -3, writes=True)
 def srem(staged: StagedChanges, arguments: Arguments) -> Any:
     staged.spend_elements(len(arguments) - 2)
-    return Container(staged, arguments[1], SET).update(dict.fromkeys(hashed_all(staged, arguments[2:])))
+    return -Container(staged, arguments[1], SET).update(dict.fromkeys(hashed_all(staged, arguments[2:])))
 
 
 @data("scard", 2)

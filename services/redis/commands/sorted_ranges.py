@@ -1,6 +1,7 @@
 """Implements the Redis commands on a range of a sorted set: by rank, by score, or by member (lexicographic)."""
 
 from collections.abc import Callable
+from functools import cache
 from math import inf, nextafter
 from typing import Any
 
@@ -23,14 +24,15 @@ def _by_rank(lowest: bytes, highest: bytes) -> Range:
 
 def _by_score(lowest: bytes, highest: bytes) -> Range:
     # Redis reads an empty bound as 0.
-    first, last = (double(each.removeprefix(b"(") or b"0", "min or max is not a float") for each in (lowest, highest))
+    first = double(lowest.removeprefix(b"(") or b"0", "min or max is not a float")
+    last = double(highest.removeprefix(b"(") or b"0", "min or max is not a float")
+    return lambda found: (_rank(found, first, lowest[:1] == b"("), _rank(found, last, highest[:1] != b"("))
 
-    def rank(found: SortedSet, score: float, is_after: bool) -> int:
-        if is_after and score == inf:
-            return found.size
-        return found.rank_of(nextafter(score, inf) if is_after else score)
 
-    return lambda found: (rank(found, first, lowest[:1] == b"("), rank(found, last, highest[:1] != b"("))
+def _rank(found: SortedSet, score: float, is_after: bool) -> int:
+    if is_after and score == inf:
+        return found.size
+    return found.rank_of(nextafter(score, inf) if is_after else score)
 
 
 def _by_member(lowest: bytes, highest: bytes) -> Range:
@@ -46,6 +48,7 @@ def _by_member(lowest: bytes, highest: bytes) -> Range:
     return lambda found: (rank(found, lowest, lowest[:1] == b"("), rank(found, highest, highest[:1] == b"["))
 
 
+@cache
 def _parser_of(name: bytes) -> Callable[[bytes, bytes], Range]:
     """Returns the parser for the kind of range that a command or option names."""
     return _by_member if b"LEX" in name else _by_score if b"SCORE" in name or name == b"ZCOUNT" else _by_rank
@@ -74,6 +77,8 @@ def zremrange(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("zrevrangebylex", -4)
 def zrange(staged: StagedChanges, arguments: Arguments) -> Any:
     found, start, stop, is_reversed, has_scores = _select(staged, arguments[0].upper(), arguments[1:])
+    if start == stop:
+        return []
     step = -1 if is_reversed else 1
     return Pairs(found.scored(start, stop)[::step]) if has_scores else found.members(start, stop)[::step]
 
@@ -87,7 +92,7 @@ def zrangestore(staged: StagedChanges, arguments: Arguments) -> Any:
 def _select(staged: StagedChanges, name: bytes, arguments: Arguments) -> tuple[SortedSet, int, int, bool, bool]:
     """Parses `key start stop options`. Returns `(set, start rank, stop rank, is reversed, include scores)`."""
     is_general = name in (b"ZRANGE", b"ZRANGESTORE")
-    parse, is_reversed, has_scores, offset, limit = _parser_of(name), b"REV" in name, False, 0, -1
+    parse, is_reversed, has_scores, offset, limit = _parser_of(name), name[1:4] == b"REV", False, 0, -1
     check_option_count(len(arguments))
     at = 3
     while at < len(arguments):
@@ -111,6 +116,8 @@ def _select(staged: StagedChanges, name: bytes, arguments: Arguments) -> tuple[S
     bounds = arguments[1:3]
     ranks = parse(*(bounds[::-1] if is_reversed and parse is not _by_rank else bounds))
     found = SortedSet(staged, arguments[0])
+    if not found.count:
+        return found, 0, 0, is_reversed, has_scores
     start, stop = ranks(found)
     if parse is _by_rank:
         start, stop = (found.size - stop, found.size - start) if is_reversed else (start, stop)

@@ -1,7 +1,6 @@
 """Implements the Redis commands on single members of a sorted set, and the commands that pop members."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import repeat
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import isnan
 from typing import Any
 
@@ -15,6 +14,7 @@ from mufakat_server.services.cache.layouts import (
     score_bytes,
     score_of,
 )
+from mufakat_server.services.cache.replicated.leaves import Found
 from mufakat_server.services.redis.blocking import blocks, pops
 from mufakat_server.services.redis.containers import (
     READ_PER_FIND,
@@ -22,19 +22,19 @@ from mufakat_server.services.redis.containers import (
     Container,
     accept,
     count_elements,
-    hashed_all,
     pop_first,
     sample,
 )
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import check_option_count, double, draw_count, multi_pop_options, pop_count
-from mufakat_server.services.redis.pacing import ITEM_STEPS, STEP_BYTES, paced, paced_strings
+from mufakat_server.services.redis.pacing import CHUNK_ITEMS, ITEM_STEPS, STEP_BYTES, paced, paced_strings
 from mufakat_server.services.redis.replies import NO_ARRAY, Pairs, RedisError, double_text
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
 _ZADD_FLAGS = {b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"}
-_MEMBER_AT = len(BY_SCORE) + SCORE_BYTES
+#: Where the member starts in a key of the second half, and in a key of the first half.
+_MEMBER_AT, _HASHED_MEMBER_AT = len(BY_SCORE) + SCORE_BYTES, len(BY_MEMBER) + CHECKSUM_BYTES
 _ENDS = (b"MIN", b"MAX")
 
 #: A member and its score.
@@ -45,16 +45,19 @@ class SortedSet(Container):
     """Stores each member twice in one list. The first half is sorted by the member's hash, the second by score."""
 
     __slots__ = ()
-
-    def __init__(self, staged: StagedChanges, key: bytes) -> None:
-        super().__init__(staged, key, SORTED_SET)
+    KIND = SORTED_SET
 
     @property
     def size(self) -> int:
         return self.count // 2
 
+    def score(self, member: bytes) -> float | None:
+        self.staged.spend(len(member) // STEP_BYTES)
+        encoded = self.find(BY_MEMBER + hashed(member))[1]
+        return None if encoded is None else score_of(encoded)
+
     def scores(self, members: Sequence[bytes]) -> list[float | None]:
-        found = self.values_of([BY_MEMBER + key for key in hashed_all(self.staged, members)])
+        found = self.values_of(_keys_of(self.staged, members))
         return [None if value is None else score_of(value) for value in paced(self.staged, found)]
 
     def rank_of(self, score: float, member: bytes = b"") -> int:
@@ -73,21 +76,22 @@ class SortedSet(Container):
         for keys, _ in self.pages(self.size + start, self.size + stop):
             yield from _scored(self.staged, keys)
 
-    def change(self, changes: Iterable[tuple[bytes, float | None, float | None]]) -> None:
-        """Applies `(member, current score, new score)` for each member. None stands for a missing member."""
-        by_member: dict[bytes, bytes | None] = {}
+    def change(self, scores: Mapping[bytes, bytes | None], found: Mapping[bytes, Found]) -> None:
+        """Stores an encoded score for each key of the first half; None removes the member. `found` is the result of
+        `find_all` for these keys."""
         by_score: dict[bytes, bytes | None] = {}
-        for member, old, new in changes:
-            self.staged.spend(3 * (ITEM_STEPS + len(member) // STEP_BYTES))
-            if old == new:
-                continue
-            if old is not None:
-                by_score[BY_SCORE + score_bytes(old) + member] = None
-            encoded = by_member[BY_MEMBER + hashed(member)] = None if new is None else score_bytes(new)
-            if encoded is not None:
-                by_score[BY_SCORE + encoded + member] = b""
-        self.update(by_score)
-        self.update(by_member)
+        for key in paced_strings(self.staged, scores):
+            old, new, member = found[key][1], scores[key], key[_HASHED_MEMBER_AT:]
+            if old != new:
+                if old is not None:
+                    by_score[BY_SCORE + old + member] = None
+                if new is not None:
+                    by_score[BY_SCORE + new + member] = b""
+        if len(scores) > CHUNK_ITEMS:
+            self.update(by_score)
+            self.update(scores)
+        elif by_score:
+            self.apply(self.splices_for(by_score, self.find_all(by_score)) + self.splices_for(scores, found))
 
     def remove_range(self, start: int, stop: int) -> int:
         """Removes the members with these ranks, and returns their number."""
@@ -95,11 +99,11 @@ class SortedSet(Container):
         if count <= 0:
             return 0
         if count == size:
-            self.cut(0, size)
-        elif count > SINGLY_MAX and size <= READ_PER_FIND * count:
+            self.cut(0, self.count)
+            return count
+        if count > SINGLY_MAX and size <= READ_PER_FIND * count:
             (first,), (last,) = (self.load(size + rank, size + rank + 1)[0] for rank in (start, stop - 1))
-            member_at = len(BY_MEMBER) + CHECKSUM_BYTES
-            by_score = (BY_SCORE + score + key[member_at:] for key, score in self.elements(0, size))
+            by_score = (BY_SCORE + score + key[_HASHED_MEMBER_AT:] for key, score in self.elements(0, size))
             self.cut_all(position for position, key in enumerate(by_score) if first <= key <= last)
         else:
             for key, _ in self.elements(size + start, size + stop):
@@ -115,6 +119,11 @@ class SortedSet(Container):
         return popped if is_lowest else popped[::-1]
 
 
+def _keys_of(staged: StagedChanges, members: Sequence[bytes]) -> list[bytes]:
+    """Returns the keys that these members have in the first half."""
+    return [BY_MEMBER + hashed(member) for member in paced_strings(staged, members)]
+
+
 def _scored(staged: StagedChanges, keys: list[bytes]) -> list[Scored]:
     return [(key[_MEMBER_AT:], score_of(key[len(BY_SCORE) : _MEMBER_AT])) for key in paced_strings(staged, keys)]
 
@@ -123,7 +132,11 @@ def store_scored(staged: StagedChanges, key: bytes, members: Iterable[Scored]) -
     """Replaces the value of a key with a sorted set, and returns its size."""
     staged.remove(key)
     found = SortedSet(staged, key)
-    found.change((member, None, score) for member, score in members)
+    scores = {}
+    for member, score in members:
+        staged.spend(2 * (ITEM_STEPS + len(member) // STEP_BYTES))
+        scores[BY_MEMBER + hashed(member)] = score_bytes(score)
+    found.change(scores, found.find_all(scores))
     return found.size
 
 
@@ -133,9 +146,12 @@ def _zadd_options(arguments: Arguments) -> tuple[set[bytes], Arguments]:
     while first < len(arguments) and arguments[first].upper() in _ZADD_FLAGS:
         check_option_count(first)
         first += 1
-    flags, rest = {word.upper() for word in arguments[2:first]}, arguments[first:]
+    rest = arguments[first:]
     if not rest or len(rest) % 2:
         raise syntax_error()
+    if first == 2:
+        return set(), rest
+    flags = {word.upper() for word in arguments[2:first]}
     if {b"NX", b"XX"} <= flags:
         raise RedisError("ERR XX and NX options at the same time are not compatible")
     if len(flags & {b"NX", b"GT", b"LT"}) > 1:
@@ -159,34 +175,34 @@ def _add(staged: StagedChanges, key: bytes, flags: set[bytes], words: Arguments)
     members = words[1::2]
     accept(staged, members)
     scores = [*map(double, paced_strings(staged, words[::2]))]
-    found = SortedSet(staged, key)
-    before = dict(zip(paced_strings(staged, members), found.scores(members), strict=True))
-    after: dict[bytes, float] = {}
+    found, keys = SortedSet(staged, key), _keys_of(staged, members)
+    before = found.find_all(keys)
+    # Encoded scores compare like numbers.
+    after: dict[bytes, bytes] = {}
     counted, result = 0, None
-    for member, score in zip(paced(staged, members), scores, strict=True):
-        old = after.get(member, before[member])
+    for index, each in enumerate(paced(staged, keys)):
+        old, score = after.get(each) or before[each][1], scores[index]
         if (b"XX" if old is None else b"NX") in flags:
             continue
-        if old is not None:
-            score += old if b"INCR" in flags else 0
-            if isnan(score):
-                raise RedisError("ERR resulting score is not a number (NaN)")
-            if (b"GT" in flags and score <= old) or (b"LT" in flags and score >= old):
-                continue
+        if old is not None and b"INCR" in flags and isnan(score := score + score_of(old)):
+            raise RedisError("ERR resulting score is not a number (NaN)")
+        new = score_bytes(score)
+        if old is not None and ((b"GT" in flags and new <= old) or (b"LT" in flags and new >= old)):
+            continue
         result = score
-        if score != old:
+        if new != old:
             counted += old is None or b"CH" in flags
-            after[member] = score
-    found.change((member, before[member], score) for member, score in after.items())
+            after[each] = new
+    found.change(after, before)
     return result if b"INCR" in flags else counted
 
 
 @data("zrem", -3, writes=True)
 def zrem(staged: StagedChanges, arguments: Arguments) -> Any:
     staged.spend_elements(len(arguments) - 2)
-    found, members = SortedSet(staged, arguments[1]), arguments[2:]
-    size = found.size
-    found.change(zip(members, found.scores(members), repeat(None)))
+    found = SortedSet(staged, arguments[1])
+    size, before = found.size, found.find_all(_keys_of(staged, arguments[2:]))
+    found.change(dict.fromkeys(paced(staged, before)), before)
     return size - found.size
 
 
@@ -203,14 +219,14 @@ def zmscore(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("zscore", 3)
 def zscore(staged: StagedChanges, arguments: Arguments) -> Any:
-    return zmscore(staged, arguments)[0]
+    return SortedSet(staged, arguments[1]).score(arguments[2])
 
 
 @data("zrank", 3)
 @data("zrevrank", 3)
 def zrank(staged: StagedChanges, arguments: Arguments) -> Any:
     found = SortedSet(staged, arguments[1])
-    (score,) = found.scores(arguments[2:])
+    score = found.score(arguments[2])
     if score is None:
         return None
     rank = found.rank_of(score, arguments[2])

@@ -68,6 +68,11 @@ def _options(arguments: Arguments, is_add: bool) -> _Options:
 
 
 def _trim(stream: Stream, given: _Options) -> int:
+    if given.strategy == b"MAXLEN":
+        # The stream has fewer entries than elements, so this often shows without a search that nothing is removed.
+        spared = TRIM_STEP if given.is_approximate and given.threshold else 0
+        if stream.count <= given.threshold + spared:
+            return 0
     start, stop = stream.positions()
     length = stop - start
     count = length - given.threshold if given.strategy == b"MAXLEN" else stream.positions(given.threshold)[0] - start
