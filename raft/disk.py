@@ -106,7 +106,7 @@ class DiskQueue:
         #: Set by `close`. Aborts a snapshot that is being saved, and a write that waits for disk space.
         self._closing = threads.event()
         #: Number of `submit` calls whose callback has not run yet.
-        self._waiting = 0
+        self.waiting = 0
         self._futures: set[asyncio.Future[Any]] = set()
         #: A task or None that was taken from the log queue while collecting a batch. It is next. Log thread only.
         self._put_back: list[_Task | None] = []
@@ -137,10 +137,10 @@ class DiskQueue:
         assert self._loop is not None, "not started"
         if self._failed.is_set():
             return
-        if self._waiting == 0 and not (persist.entries or persist.hard_state or persist.snapshot):
+        if self.waiting == 0 and not (persist.entries or persist.hard_state or persist.snapshot):
             self._loop.call_soon(on_durable)
             return
-        self._waiting += 1
+        self.waiting += 1
         self._log_queue.put(_Write(persist, on_durable))
 
     async def save_snapshot(
@@ -197,7 +197,7 @@ class DiskQueue:
     def statistics(self) -> DiskStatistics:
         since = self._busy_since
         busy_seconds = self.threads.monotonic() - since if since else 0.0
-        return DiskStatistics(self._batches, self._written_bytes, self._waiting, busy_seconds, self._full)
+        return DiskStatistics(self._batches, self._written_bytes, self.waiting, busy_seconds, self._full)
 
     # Methods that run on the background threads
 
@@ -290,10 +290,10 @@ class DiskQueue:
 
     def _call_loop(self, callback: Callable[..., None], *arguments: Any) -> None:
         assert self._loop is not None
-        with contextlib.suppress(
-            RuntimeError
-        ):  # If the loop is already closed, drop the callback.
+        try:
             self._loop.call_soon_threadsafe(callback, *arguments)
+        except RuntimeError:
+            return  # The loop is already closed.
 
     def _start_thread(self, name: str, body: Callable[[], None]) -> asyncio.Future[None]:
         assert self._loop is not None
@@ -323,7 +323,7 @@ class DiskQueue:
                 self._written_bytes += written
                 self._on_batch(seconds)
             for item in batch:
-                self._waiting -= 1
+                self.waiting -= 1
                 item.on_durable()
         except Exception as error:  # Fatal, because the remaining callbacks of the batch would be lost.
             self._failed.set()

@@ -103,7 +103,7 @@ class Driver(ABC):
 
     @abstractmethod
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
-        """Makes `persist` durable, then calls `core.persisted`, sends the messages and requests another turn.
+        """Makes `persist` durable, then calls `core.persisted`, sends the messages and runs a turn if needed.
         If `persist` is None, it sends the messages once all earlier writes are durable, without `core.persisted`."""
 
     @abstractmethod

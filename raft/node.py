@@ -467,7 +467,7 @@ class RaftNode(Driver):
 
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
         if persist is None:
-            if self.disk.statistics().waiting >= DISK_WAITING_MAX:
+            if self.disk.waiting >= DISK_WAITING_MAX:
                 # Drop the messages, or replies to heartbeats would pile up behind a full or hanging disk. This is
                 # safe: the peer sees a lost message, and repeats its request.
                 return
@@ -480,7 +480,14 @@ class RaftNode(Driver):
 
     def _on_durable(self, persist: Persist, messages: tuple[PeerMessage, ...]) -> None:
         self._durable.append((persist, messages))
-        if messages or not self.core.waits_for_peers(persist):
+        now_ms = self.now_ms()
+        # A turn sends the replies for several writes in one frame, and only a turn tells the core of a pause.
+        needs_turn = self._scheduled or self.disk.waiting or now_ms > self._alarm.due_ms
+        if not needs_turn and not self._has_ended and self.core.is_routine(persist):
+            self.feed_completions(now_ms)
+            self._has_sent = False
+            self._transport.flush()
+        elif messages or not self.core.waits_for_peers(persist):
             self.wake()
 
     def why_no_leader(self) -> RaftError:

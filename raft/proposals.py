@@ -73,16 +73,6 @@ class Proposal(Struct, eq=False):
     #: The position of the command within a shared entry. None means that the entry is not shared.
     part: int | None = None
 
-    def settle(self, result: Any) -> None:
-        """Completes the proposal. For a shared entry, `result` is the list of the results of all its commands."""
-        if self.part is not None:
-            result = result[self.part]
-        if not self.future.done():
-            self.future.set_result(result)
-        elif self.on_undelivered is not None:
-            self.on_undelivered(result)
-        self.on_undelivered = None
-
     def fail(self, error: Exception) -> None:
         if not self.future.done():
             self.future.set_exception(error)
@@ -428,7 +418,13 @@ class Proposals:
         self._leave([proposal for proposals, _ in answered for proposal in proposals])
         for proposals, result in answered:
             for proposal in proposals:
-                proposal.settle(result)
+                # The result of a shared entry is the list of the results of all its commands.
+                own = result if proposal.part is None else result[proposal.part]
+                if not proposal.future.done():
+                    proposal.future.set_result(own)
+                elif proposal.on_undelivered is not None:
+                    proposal.on_undelivered(own)
+                proposal.on_undelivered = None
 
     def _fail(self, proposals: list[Proposal], error: RaftError) -> None:
         self._leave(proposals)

@@ -26,6 +26,7 @@ from mufakat_server.raft.core import (
 )
 from mufakat_server.raft.core.errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
 from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.progress import ProgressState
 from mufakat_server.raft.core.ready import EMPTY_READY, CoreStatus, Persist, Ready
 from mufakat_server.raft.core.server import Server
 from mufakat_server.raft.core.types import (
@@ -152,26 +153,34 @@ class RaftCore(Server):
             [progress.match_index < first for progress in self.progress.values()]
         )
 
+    def is_routine(self, persist: Persist) -> bool:
+        """Returns True if `persisted` yields no `Ready` for this write. The driver then only has to send the messages
+        that waited for it. A follower commits and applies entries regardless of its own disk."""
+        return self.state.role is Role.FOLLOWER and persist.hard_state is None and persist.snapshot is None
+
     def may_wait(self, reply: messages.AppendEntriesReply) -> bool:
         """Leader: returns True if `reply` is not urgent, so the driver may handle it later, with the next event.
-        This requires at least that the whole log is committed, the sender of the reply has the whole log, and no
-        read or leadership transfer is pending."""
-        if not self.config.commit_notice_ms:
+        Such a reply commits nothing, releases no response, confirms no read and makes no message due."""
+        log, index, progress = self.log, reply.match_index, self.progress.get(reply.sender)
+        if progress is None or index > log.commit_index or not self.config.commit_notice_ms:
             return False
-        if not reply.match_index == self.log.commit_index == self.log.last_index:
+        has_unsent = progress.state is not ProgressState.REPLICATE or progress.next_index <= log.last_index
+        if has_unsent or self.reads.count or self.transfer.to:
             return False
-        progress = self.progress.get(reply.sender)
-        if progress is None or self.reads.count or self.transfer.to:
+        if index <= progress.match_index and index < log.last_index:
+            # This is a rejection, or entries may have been lost.
             return False
         if self.config.lease_ms:
-            # A response may wait for the applied index. The delay also shortens the next lease by one heartbeat,
-            # like a slow network. So most of the current lease must be left.
+            # The delay shortens the next lease by up to one heartbeat, like a slow network. So most of the current
+            # lease must be left.
             is_fresh = 4 * (self.now_ms - progress.acked_sent_ms) < self.config.lease_ms
-            if not is_fresh or progress.applied_index < reply.match_index:
+            # A response that is not released may wait for the applied index in the reply.
+            if not is_fresh or self.leases.released_index < log.commit_index:
                 return False
-        # Allow the delay only if no client on that peer has waited for a commit recently or is waiting now.
-        is_informed = progress.commit_sent >= progress.commit_wanted or progress.commit_sent == reply.match_index
-        return is_informed and self.now_ms >= progress.notify_until_ms
+        if progress.commit_sent >= index:
+            return True
+        # The peer needs a commit notice if one of its clients has waited for a commit recently or is waiting now.
+        return progress.commit_sent >= progress.commit_wanted and self.now_ms >= progress.notify_until_ms
 
     def applied(self, index: Index) -> None:
         """Records that the driver has applied all entries up to `index`."""

@@ -1,5 +1,7 @@
 """Tests replication flow control, modelled on etcd: pipelining limits, lost messages and commit notifications."""
 
+from random import Random
+
 import pytest
 
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, ReadIndex, ReadIndexReply
@@ -163,6 +165,40 @@ def test_processing_a_reply_may_wait_for_the_next_heartbeat_if_nothing_needs_it(
         wants_more(leader.core, leader.now_ms)
 
     assert leader.core.may_wait(of_c) == (wants_more is None)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_reply_that_may_wait_causes_no_commit_message_or_earlier_deadline(seed) -> None:
+    random, leader = Random(seed), settled_leader(commit_notice_ms=5, inflight_messages_max=3, check_quorum=False)
+    core, requests, waited = leader.core, {"b": [], "c": []}, 0
+
+    for _ in range(1_000):
+        peer = random.choice("bc")
+        if random.random() < 0.2:
+            core.propose((b"x",), leader.now_ms, asker=peer if random.random() < 0.05 else NO_NODE)
+        if random.random() < 0.01:
+            leader.lose(peer)
+        leader.pass_ms(random.randrange(12))
+        for request in leader.sent(AppendEntries):
+            requests[request.to].append(request)
+        if requests[peer]:
+            reply = acknowledge(requests[peer].pop(0))
+            may_wait, before = core.may_wait(reply), (core.log.commit_index, core.next_deadline_ms())
+            leader.receive(reply)
+            if may_wait:
+                waited += 1
+                assert (leader.sent(), core.log.commit_index, core.next_deadline_ms()) == ([], *before)
+
+    assert waited
+
+
+def test_reply_to_a_commit_notice_may_wait() -> None:
+    leader = long_settled_leader()
+    leader.core.propose((b"x",), leader.now_ms, asker="b")
+    leader.drain()
+    leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
+
+    assert leader.core.may_wait(acknowledge(leader.one_sent(AppendEntries, "b")))
 
 
 @pytest.mark.parametrize(("is_new", "told"), [(False, "b"), (True, "bc")])

@@ -477,3 +477,17 @@ def test_a_jump_of_the_leaders_clock_does_not_end_the_lease_of_another_node(peer
     assert not leases.is_done(leader.core, "c", index)
     leader.pass_ms(LONGEST_MS)
     assert leases.is_done(leader.core, "c", index)
+
+
+@pytest.mark.parametrize("is_withheld", [False, True])
+def test_late_reply_may_wait_unless_a_response_is_withheld(is_withheld) -> None:
+    leader = leading("b", "c", commit_notice_ms=5)
+    for _ in range(6):
+        acknowledged(leader)
+    index = leader.propose(b"x")
+    of_b, of_c = (answer(request, applied=index - 1) for request in leader.sent(AppendEntries))
+    leader.receive(of_b)
+
+    leader.core.publish_release(index, {"c": index} if is_withheld else {})
+
+    assert leader.core.may_wait(of_c) != is_withheld

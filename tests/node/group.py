@@ -66,7 +66,7 @@ def _is_busy(disk: DiskQueue) -> bool:
     """A write that waits for free space does not count, because only the test can end that wait."""
     if disk._closing.is_set():
         return not all(thread.done() for thread in disk._ends)
-    return bool(disk._futures or (disk._waiting and not disk._full))
+    return bool(disk._futures or (disk.waiting and not disk._full))
 
 
 async def each_turn_until(predicate: Callable[[], Any]) -> None:

@@ -216,13 +216,13 @@ async def test_undelivered_callback_runs_if_the_task_is_cancelled_as_the_result_
     """The result is set, but the task is cancelled before it resumes."""
     unheard: list[Any] = []
     asking = asyncio.create_task(leader.propose(b"incr", on_undelivered=unheard.append))
-    settle = Proposal.settle
+    settle = leader.proposals._settle
 
-    def settle_and_cancel(proposal: Proposal, result: Any) -> None:
-        settle(proposal, result)
+    def settle_and_cancel(answered: Any) -> None:
+        settle(answered)
         asking.cancel()
 
-    with patch.object(Proposal, "settle", settle_and_cancel), pytest.raises(asyncio.CancelledError):
+    with patch.object(leader.proposals, "_settle", settle_and_cancel), pytest.raises(asyncio.CancelledError):
         await asking
 
     assert 1 == len(unheard)

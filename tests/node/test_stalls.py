@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from mufakat_server.raft.core.messages import AppendEntriesReply
 from mufakat_server.raft.core.types import Role
 from tests.helpers import eventually
@@ -55,3 +57,22 @@ async def test_full_disk_after_a_stall_does_not_postpone_the_next_election(group
     await eventually(lambda: leader.stalls > stalls)
 
     assert leader.core.election.deadline_ms - leader.now_ms() <= leader.core.timeouts.max_ms
+
+
+@pytest.mark.parametrize("stall_ms", [0, 3_000])
+async def test_follower_acknowledges_a_write_without_a_turn_unless_it_stalled(
+    group, leader, follower, monkeypatch, stall_ms
+):
+    """Otherwise the core would take the stall for a slow disk."""
+    log, completions = follower.core.log, []
+    await eventually(lambda: log.durable_index == leader.core.log.last_index)
+    monkeypatch.setattr(follower.disk, "submit", lambda persist, on_durable: completions.append(on_durable))
+    await leader.propose(b"x")
+    await eventually(lambda: completions and not follower._scheduled)
+    monkeypatch.setattr(follower, "now_ms", lambda: follower._alarm.due_ms + stall_ms)
+
+    completions[0]()
+    monkeypatch.undo()
+
+    assert (follower._scheduled, log.durable_index < log.last_index) == (bool(stall_ms),) * 2
+    await eventually(lambda: leader.is_known_to_hold(follower.id, log.last_index))

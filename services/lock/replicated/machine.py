@@ -117,7 +117,7 @@ class LockMachine(MultiLock):
         own entry, because the wait list is ordered by log index. See also `SHORT_WAIT_LIST`."""
         if type(command) not in (Acquire, Release, Renew) or (type(command) is Acquire and command.wait_ms):
             return False
-        lock = self._tables.locks.get(command.key)
+        lock = self._tables.locks.parts[hash(command.key) & PART_MASK].get(command.key)
         return lock is None or lock.queue is None or len(lock.queue) <= SHORT_WAIT_LIST
 
     def to_store(self, answer: Answer) -> Answer:

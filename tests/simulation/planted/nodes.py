@@ -134,8 +134,8 @@ BUGS = (
     ),
     Bug(
         "neighbours_are_answered_alike",
-        "raft.proposals:Proposal.settle",
-        "result[self.part]",
+        "raft.proposals:Proposals._settle",
+        "result[proposal.part]",
         "result[0]",
         group="queue",
         symptom="commands that share an entry of the log are told what became of the first",
