@@ -1,5 +1,6 @@
 -- Implements the `cjson` library of Redis scripts, with the same results as lua-cjson 2.1.0.
 --
+-- It is written in Lua because a compiled codec cannot pause, and differs in numbers, escapes and invalid UTF-8.
 -- `spend(steps)` reports the estimated cost of a C call to `limits.lua`. A step is about 0.1 us.
 
 local spend, strings = ...
@@ -51,6 +52,9 @@ local function quoted(text)
   return '"' .. (#text <= PIECE_BYTES and escape(text) or join(strings.map(text, escape))) .. '"'
 end
 
+local NUMBER_FORMATS = {}
+for digits = 1, 14 do NUMBER_FORMATS[digits] = "%." .. digits .. "g" end
+
 local function number_text(value, settings, level)
   if value - value ~= 0 then
     local is_allowed = settings.encode_invalid_numbers
@@ -58,7 +62,7 @@ local function number_text(value, settings, level)
     if not is_allowed then error("Cannot serialise number: must not be NaN or Inf", level + 1) end
     return value ~= value and "nan" or value > 0 and "inf" or "-inf"
   end
-  return format("%." .. settings.encode_number_precision .. "g", value)
+  return format(NUMBER_FORMATS[settings.encode_number_precision], value)
 end
 
 local function scalar_text(value, kind, settings, level)

@@ -210,7 +210,10 @@ function read(text, at, slots)
   elseif code < 128 then return code, at
   elseif code < 144 then return read_map(text, at, code - 128, slots)
   elseif code < 160 then return read_array(text, at, code - 144, slots)
-  elseif code < 192 then return read_text(text, at, code - 160)
+  elseif code < 192 then
+    local last = at + code - 161
+    if last > #text then return "Missing bytes in input.", false end
+    return sub(text, at, last), last + 1
   elseif code >= 224 then return code - 256, at
   end
   local size = HEAD_SIZES[code]

@@ -30,7 +30,7 @@ local FREE_ARGUMENTS = 8
 
 -- Converts a number to a 32-bit integer, as a C function would. Other values are returned unchanged.
 local function whole(value)
-  local number = tonumber(value)
+  local number = value and tonumber(value)
   if not number then return value end
   if not (abs(number) < 2 ^ 63) then return 0 end
   return ((number < 0 and ceil(number) or floor(number)) + 2 ^ 31) % 2 ^ 32 - 2 ^ 31

@@ -6,9 +6,9 @@
 -- Work is measured in steps. A step is the time of a simple instruction: 0.1 us. Step counts are estimates and only
 -- decide when to check the clock. A script is never stopped because of its step count.
 
-local limit_memory, unlimit_memory, seconds_left = ...
+local limit_memory, unlimit_memory, may_continue = ...
 
-local sethook, getinfo, getlocal, clock = debug.sethook, debug.getinfo, debug.getlocal, os.clock
+local sethook, getinfo, getlocal = debug.sethook, debug.getinfo, debug.getlocal
 local collectgarbage, error, load, type, unpack = collectgarbage, error, load, type, unpack
 local floor, log, max, min = math.floor, math.log, math.max, math.min
 
@@ -44,8 +44,6 @@ local TOO_SLOW, TOO_LONG = "it takes too long", "a string is too long"
 local string_bytes_max, used_max = 0, 0
 -- The reason why the script was stopped, or nil.
 local problem
--- The earliest value of `clock` at which the script may have to pause or stop.
-local clock_min = 0
 -- The steps since the last clock check.
 local unseen = 0
 -- The length of the script's longest string, and the resulting number of instructions between two calls of the hook.
@@ -63,14 +61,10 @@ local function stop(why)
   again()
 end
 
--- Pauses or stops the script if it is time. `clock` is cheap but counts all threads of the process, so the final
--- decision uses the clock of the script's thread.
+-- Pauses or stops the script if it is time.
 local function look()
   unseen = 0
-  if clock() < clock_min then return end
-  local left = seconds_left()
-  if left <= 0 then stop(TOO_SLOW) end
-  clock_min = clock() + left
+  if not may_continue() then stop(TOO_SLOW) end
 end
 
 -- Accounts for a C call that takes at most `steps` steps. Call it before the C call.
@@ -210,7 +204,7 @@ end
 local function begin(string_bytes, memory_bytes)
   used_first = collectgarbage("count") + FREE_KIB
   string_bytes_max, used_max = string_bytes, used_first + memory_bytes / 1024
-  problem, clock_min, unseen = nil, 0, UNSEEN_STEPS_MAX - QUICK_STEPS
+  problem, unseen = nil, UNSEEN_STEPS_MAX - QUICK_STEPS
   longest, is_in_library, is_compiling = 0, true, false
   observe(1)
   enter()

@@ -29,9 +29,8 @@ TIME_MS_MAX = 15
 SLICE_S = 0.005
 #: The unit, in seconds, in which `StagedChanges.script_steps` counts the time that scripts have used.
 STEP_S = 1e-7
-#: Reading the thread's CPU clock is slow. So the clock is not read until a script has run for about
-#: `QUICK_SCRIPT_S`, or until a `redis.call` has taken longer than `QUICK_CALL_S`.
-QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
+#: Reading the thread's CPU clock is slow. So it is read only at this interval, which a cheap stopwatch measures.
+QUICK_SCRIPT_S = 1e-3
 #: A script's memory can hold this many strings of the maximum length, which is never below `STRING_LIMIT_MIN`.
 STRINGS_IN_MEMORY, STRING_LIMIT_MIN = 8, 2 << 20
 #: The runtime is replaced if a script leaves more memory in use. A compiled script keeps its last `KEYS`.
@@ -87,11 +86,11 @@ class Interpreter:
         #: In a long run, its CPU clock at the start of the current script.
         self._began_s = 0.0
         #: Time budget of the current script, and its deadline by the thread's CPU clock. The deadline is None until
-        #: `_seconds_left` first reads that clock.
+        #: `_may_continue` first reads that clock.
         self._given_s = 0.0
         self._end_s: float | None = None
-        #: The stopwatch's time when the deadline was set.
-        self._clocked_s = 0.0
+        #: The stopwatch's time at the start of the current script, or at its last time check.
+        self._checked_s = 0.0
         #: The error to raise after a callback has stopped the current script.
         self._stopped: Exception | None = None
 
@@ -136,17 +135,16 @@ class Interpreter:
         self._stage, self._inputs = staged, inputs
         self._given_s, self._end_s = left_s, None
         self._began_s = 0.0 if long_run is None else long_run.cpu_s()
-        began_s = self._stopwatch_s()
+        began_s = self._checked_s = self._stopwatch_s()
         try:
             try:
                 has_started, problem = self._functions[function](digest.encode(), text, *sizes)
             except LuaError as error:
                 # The first line is the error, and the other lines are a traceback.
                 self._stopped = self._stopped or _limit_error(staged, str(error).partition("\n")[0])
-            if self._end_s is None:
-                spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
-            else:
-                spent_s = min(self._clocked_s - began_s, QUICK_SCRIPT_S) + left_s - self._total_left_s()
+            spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
+            if self._end_s is not None:
+                spent_s += left_s - self._total_left_s()
             staged.script_steps += int(spent_s / STEP_S)
             # A stopped script may have left the runtime in any state.
             if self._stopped is not None or self._start().get_memory_used() > RETAINED_BYTES_MAX:
@@ -208,7 +206,7 @@ class Interpreter:
                 self._sha1,
                 self._limit_memory,
                 self._unlimit_memory,
-                self._seconds_left,
+                self._may_continue,
                 TEXT_BYTES_MAX,
                 self._seed,
                 REDIS_VERSION.encode(),
@@ -222,13 +220,16 @@ class Interpreter:
         now_s = time.thread_time() if long_run is None else long_run.cpu_s()
         if self._end_s is None:
             self._end_s = (now_s if long_run is None else self._began_s) + self._given_s
-            self._clocked_s = self._stopwatch_s()
         return self._end_s - now_s
 
-    def _seconds_left(self) -> float:
-        """Returns how long the script may run until the next time check; <= 0 stops it. A long run may pause here."""
+    def _may_continue(self) -> bool:
+        """Returns False to stop the script. A long run may pause here."""
+        # An endless script must end even if the stopwatch stands still.
+        if 0 < self._stopwatch_s() - self._checked_s < QUICK_SCRIPT_S:
+            return True
         self._pause_if_due()
-        return 0 if self._stopped is not None else min(self._total_left_s(), SLICE_S)
+        self._checked_s = self._stopwatch_s()
+        return self._stopped is None and self._total_left_s() > 0
 
     def _pause_if_due(self) -> None:
         long_run = None if self._stage is None else self._stage.long_run
@@ -271,7 +272,6 @@ class Interpreter:
         # A long command arrives as one table.
         words = [*given] if type(given[0]) is bytes else [*given[0].values()]
         assert self._stage is not None, "a script runs"
-        began_s = self._stopwatch_s()
         try:
             reply = call(self._stage, words, self._is_read_only)
         except Exception as error:
@@ -279,7 +279,7 @@ class Interpreter:
                 self._stopped = error
                 return None
             reply = error.with_traceback(None)
-        if self._stopwatch_s() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
+        if self._stopwatch_s() - self._checked_s > QUICK_SCRIPT_S and not self._may_continue():
             self._stopped = self._stopped or _limit_error(self._stage, _TOO_SLOW)
             return None
         return simple_form(reply, protocol) or self._resp_form(reply, protocol)

@@ -4,7 +4,7 @@
 -- The memory limit applies only while Lua code runs, never during a call into Python. Lua cannot report an
 -- out-of-memory error to Python, so the process would exit.
 
-local call, input, next_piece, put, sha1, limit_memory, unlimit_memory, seconds_left, TEXT_BYTES_MAX, seed, version,
+local call, input, next_piece, put, sha1, limit_memory, unlimit_memory, may_continue, TEXT_BYTES_MAX, seed, version,
   parts, libraries = ...
 
 local find, gsub, sub, format, byte = string.find, string.gsub, string.sub, string.format, string.byte
@@ -31,7 +31,7 @@ local SELECT_NAME = "__mufakat_select"
 
 -- Limits
 
-local limits = parts.limits(limit_memory, unlimit_memory, seconds_left)
+local limits = parts.limits(limit_memory, unlimit_memory, may_continue)
 local allow, resume_hook, stop, trusted = limits.allow, limits.resume_hook, limits.stop, limits.trusted
 local enter, leave = limits.enter, limits.leave
 local strings = parts.strings(allow, limits.check_length)
@@ -143,7 +143,7 @@ local function run_command(words, count)
     size = size + #word
   end
   if size > command_bytes_max then stop("a command is too large") end
-  -- Count the cost of a fast command. After a slower command, the Python side checks the clock itself.
+  -- Count the cost of a fast command. The Python side also checks the clock after each command.
   allow(CALL_STEPS + size / 100)
   if count <= WORDS_MAX then return read(call(protocol, unpack(words, 1, count))) end
   -- Passing a table allocates memory.

@@ -18,9 +18,6 @@ def small_limits(redis, short_long_runs):
     set_limits(redis, command_bytes=8 << 20, value_bytes=1 << 20)
 
 
-#: A fake process clock that always advances, as if other threads were busy. It forces a read of the thread's clock.
-CLOCK = b"local now = 0; local os = {clock = function() now = now + 1 return now end} "
-
 #: Potentially slow operations. `zeros` and `text` are 500 kB, and `part` is 200 kB. `row` has 2,000 numbers, and
 #: `rows` has 20 copies of `part`.
 EXPENSIVE = {
@@ -140,7 +137,6 @@ def set_stopwatch(redis, stopwatch_s):
 
 async def test_the_clock_is_read_between_expensive_operations(redis, client, monkeypatch):
     """No Lua operation may block the node's other clients for long."""
-    monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     # Each read of the thread's clock advances it by one millisecond.
     clock = SimpleNamespace(thread_time=count(step=0.001).__next__)
     set_stopwatch(redis, float)
@@ -166,7 +162,6 @@ async def test_the_clock_is_read_between_expensive_operations(redis, client, mon
     ["math.max(", "math.min(", "string.char(", "('%5d'):rep(300):format(", "bit.bor(", "struct.pack(('b'):rep(300),"],
 )
 async def test_the_clock_is_read_between_conversions_of_long_strings(redis, client, monkeypatch, call):
-    monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     reads, totals = count(), []
     # The clock stands still and counts its reads.
     monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=lambda: 0 * next(reads)))
@@ -189,7 +184,6 @@ async def test_the_clock_is_read_between_conversions_of_long_strings(redis, clie
     ],
 )  # fmt: skip
 async def test_a_long_string_from_any_source_makes_clock_reads_frequent(redis, client, monkeypatch, source, line_end):
-    monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     reads, totals, value = count(), [], ("x" * 100 + line_end) * 2000
     monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=lambda: 0 * next(reads)))
     set_stopwatch(redis, float)
@@ -220,11 +214,17 @@ async def test_conversion_of_long_strings_keeps_results_and_errors(client, monke
 
 
 async def test_cpu_time_of_other_threads_does_not_abort_a_script(redis, client, monkeypatch):
-    monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=float))
     set_stopwatch(redis, count().__next__)
 
     assert await client("EVAL", "for i = 1, 1000 do redis.call('get', 'a') end return 1", 0) == 1
+
+
+async def test_a_quick_script_never_reads_the_slow_clock(redis, client, monkeypatch):
+    monkeypatch.setattr(lua, "time", None)
+    set_stopwatch(redis, count(step=1e-6).__next__)
+
+    assert await client("EVAL", "for i = 1, 200 do redis.call('get', 'a') end return 1", 0) == 1
 
 
 async def test_a_large_value_can_be_read_repeatedly(client, monkeypatch):
