@@ -4,6 +4,10 @@ For example, `*2 $3 GET $1 k`, with CRLF after each word, becomes `[b"GET", b"k"
 
 A client can announce a huge length in a header. So, unlike hiredis, this parser allocates memory only when the data
 arrives. An oversized command is read and discarded. The client gets an error and can keep using the connection.
+
+The fast paths split the input at each CRLF and compare the words with their announced lengths. They leave everything
+else to the normal parser: invalid or incomplete input, long arguments, and arguments that contain CRLF. (The split
+cuts such an argument, so it is shorter than announced.)
 """
 
 import shlex
@@ -35,8 +39,12 @@ TOO_LARGE: list[bytes] = []
 
 _ARRAY, _BULK = ord("*"), ord("$")
 #: Lookup tables for the most common array headers and bulk string headers.
-_COUNTS = {b"*%d" % count: count for count in range(1, 16)}
+_COUNTS = {b"*%d" % count: count for count in range(1, 1024)}
 _LENGTHS = {b"$%d" % length: length for length in range(1024)}
+#: Maximum input that is split at once. This limits the memory of parsed commands that wait to run.
+SPLIT_BYTES_MAX = 16 << 10
+#: A command with this many arguments is split by itself, in several steps if necessary.
+MANY_ARGUMENTS = 64
 #: Input with at least this many lines is probably a pipeline, so a parser for pipelines is tried first.
 PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
@@ -69,6 +77,8 @@ class Requests:
         #: The unparsed input starts at `_at`, and continues in `chunks`.
         self._data = b""
         self._at = 0
+        #: False after a split of `_data` was mostly wasted. Another try for each command would take quadratic time.
+        self._may_split = True
         self.chunks: deque[bytes] = deque()
         self._chunks_bytes = 0
         #: An argument that spans chunks. It still lacks `_needed` bytes, including its CRLF.
@@ -106,18 +116,21 @@ class Requests:
         lines = data.split(b"\r\n")
         if len(lines) != 2 + 2 * _COUNTS.get(lines[0], -1) or lines.pop():
             return None
-        words = lines[2::2]
-        if [*map(_LENGTHS.get, lines[1::2])] != [*map(len, words)]:
-            return None
+        at = len(lines) - 1
+        while at:
+            if _LENGTHS.get(lines[at - 1]) != len(lines[at]):
+                return None
+            at -= 2
         self.total_bytes += len(data)
         self.last_bytes = 0
-        return words
+        return lines[2::2]
 
     def feed(self, data: bytes) -> None:
         size = len(data)
         self.total_bytes += size
-        if size <= CHUNK_BYTES_MAX and not self.has_input and (parsed := self._split_commands(data)):
-            self._parsed, self.last_bytes = parsed, 0
+        if size <= CHUNK_BYTES_MIN and not self.has_input:
+            self._data, self._at = data, 0
+            self._split_commands(0)
             return
         self._chunks_bytes += size
         if self.chunks and len(self.chunks[-1]) < CHUNK_BYTES_MIN:
@@ -133,7 +146,7 @@ class Requests:
         while command is None and self.chunks:
             chunk = self.chunks.popleft()
             self._chunks_bytes -= len(chunk)
-            self._data, self._at = self._data[self._at :] + chunk, 0
+            self._data, self._at, self._may_split = self._data[self._at :] + chunk, 0, True
             is_only_copied = self._needed > len(chunk) and len(self.chunks) < COPIED_CHUNKS_MAX
             command = self._parse()
             if not is_only_copied:
@@ -155,37 +168,56 @@ class Requests:
                 if inline or inline is None:
                     return inline
                 continue
+            begin = self._at
             count = self._number("multibulk", ANNOUNCED_ARGUMENTS_MAX)
             if count is None:
                 return None
             if count > 0:
                 self._bytes_max, free_arguments = self._limits()
+                if self._may_split and count < MANY_ARGUMENTS and self._split_commands(begin):
+                    return self._parsed.pop()
                 self._room = self._bytes_max - ARGUMENT_OVERHEAD_BYTES * max(0, count - free_arguments)
                 self._command, self._missing = [], count
         return self._parse_arguments(self._command)
 
-    def _split_commands(self, data: bytes) -> list[list[bytes]]:
-        """Fast path: parses `data` by splitting it into lines. Returns the commands in reverse order.
-
-        Returns an empty list if the normal parser is needed: a command is incomplete or long, or an argument
-        contains CRLF. (The split cuts such an argument, so it is shorter than its announced length.)
-        """
+    def _split_commands(self, begin: int) -> bool:
+        """Fast path: moves complete commands, starting at `begin`, to `_parsed`. Returns True if it found any."""
+        data = self._data[begin : begin + SPLIT_BYTES_MAX]
         lines = data.split(b"\r\n")
-        if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self._bytes_max:
-            return []
-        if len(lines) >= PIPELINE_LINES_MIN and (found := _split_uniform(lines)):
-            return found
-        found = []
-        at = 0
-        while at < len(lines):
-            end = at + 1 + 2 * _COUNTS.get(lines[at], len(lines))
-            words = lines[at + 2 : end : 2]
-            if end > len(lines) or list(map(_LENGTHS.get, lines[at + 1 : end : 2])) != list(map(len, words)):
-                return []
-            found.append(words)
-            at = end
+        size = len(data) - len(lines.pop())
+        self._may_split = False
+        if size + ARGUMENT_OVERHEAD_BYTES * len(lines) > self._bytes_max:
+            return False
+        found, used = (len(lines) >= PIPELINE_LINES_MIN and _uniform_commands(lines)) or _leading_commands(lines)
+        if not found:
+            return False
+        if used < len(lines):
+            size -= sum(map(len, lines[used:])) + 2 * (len(lines) - used)
         found.reverse()
-        return found
+        self._parsed, self.last_bytes = found, 0
+        self._at, self._may_split = begin + size, 2 * size > len(data)
+        if self._at == len(self._data):
+            self._data, self._at = b"", 0
+        return True
+
+    def _split_arguments(self, command: list[bytes]) -> None:
+        """Fast path: adds complete arguments to the current command, or else clears `_may_split`."""
+        data = self._data[self._at : self._at + SPLIT_BYTES_MAX]
+        lines = data.split(b"\r\n", 2 * self._missing)
+        size = len(data) - len(lines.pop())
+        if len(lines) % 2:
+            size -= len(lines.pop()) + 2
+        words = lines[1::2]
+        lengths = [*map(len, words)]
+        words_bytes = sum(lengths)
+        if not words or words_bytes > self._room or [*map(_LENGTHS.get, lines[::2])] != lengths:
+            self._may_split = False
+            return
+        command += words
+        self._at += size
+        self._room -= words_bytes
+        self._command_bytes += words_bytes + ARGUMENT_OVERHEAD_BYTES * len(words)
+        self._missing -= len(words)
 
     def _parse_arguments(self, command: list[bytes]) -> list[bytes] | None:
         """Parses more arguments of the current command. Returns the command if it is complete."""
@@ -193,6 +225,9 @@ class Requests:
         while self._missing and self._at < size:
             if self._needed:
                 self._continue_argument(command)
+                continue
+            if self._may_split and self._missing + len(command) >= MANY_ARGUMENTS:
+                self._split_arguments(command)
                 continue
             if data[self._at] != _BULK:
                 raise ProtocolError(f"expected '$', got {chr(data[self._at])!r}")
@@ -267,20 +302,37 @@ class Requests:
             raise ProtocolError("unbalanced quotes in request") from None
 
 
-def _split_uniform(lines: list[bytes]) -> list[list[bytes]]:
-    """Faster path for the typical pipeline, in which all commands have the same number of arguments."""
+def _leading_commands(lines: list[bytes]) -> tuple[list[list[bytes]], int]:
+    """Returns the commands before the first one that needs the normal parser, and the number of their lines."""
+    found: list[list[bytes]] = []
+    used, count = 0, len(lines)
+    while used < count and (end := used + 1 + 2 * _COUNTS.get(lines[used], count)) <= count:
+        at = used + 2
+        while at < end:
+            length = len(lines[at])
+            if _LENGTHS.get(lines[at - 1]) != length and lines[at - 1] != b"$%d" % length:
+                return found, used
+            at += 2
+        found.append(lines[used + 2 : end : 2])
+        used = end
+    return found, used
+
+
+def _uniform_commands(lines: list[bytes]) -> tuple[list[list[bytes]], int] | None:
+    """Like `_leading_commands`, but faster. Returns None unless many commands have the same number of arguments."""
     step = 1 + 2 * _COUNTS.get(lines[0], len(lines))
-    if len(lines) % step or lines[::step].count(lines[0]) * step != len(lines):
-        return []
+    count = len(lines) // step
+    used = count * step
+    # The loop below runs once per argument position, so it is only faster if the commands outnumber their lines.
+    if count < step or lines[:used:step].count(lines[0]) != count:
+        return None
     columns = []
     for position in range(2, step, 2):
-        column = lines[position::step]
-        if list(map(_LENGTHS.get, lines[position - 1 :: step])) != list(map(len, column)):
-            return []
+        column = lines[position:used:step]
+        if [*map(_LENGTHS.get, lines[position - 1 : used : step])] != [*map(len, column)]:
+            return None
         columns.append(column)
-    found = list(map(list, zip(*columns, strict=True)))
-    found.reverse()
-    return found
+    return [*map(list, zip(*columns, strict=True))], used
 
 
 @lru_cache(READS_MAX)

@@ -2,9 +2,11 @@
 
 import tracemalloc
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
+from mufakat_server.services.redis import requests as module
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE, ProtocolError, Requests
 from tests.services.redis.tools import said
 
@@ -128,3 +130,50 @@ def test_many_arguments_are_parsed_in_several_calls_and_count_without_overhead()
     requests.feed(said(*[b"a"] * 50_000))
 
     assert [requests.next() for _ in range(3)] == [None, None, [b"a"] * 50_000]
+
+
+def outcomes(requests, packets):
+    """Returns the commands and a final protocol error. Every other packet arrives while the parser has input."""
+    found = []
+    try:
+        for first in range(0, len(packets), 2):
+            for packet in packets[first : first + 2]:
+                requests.feed(packet)
+            while (command := requests.next()) is not None or requests.chunks:
+                found += [] if command is None else [command]
+    except ProtocolError as error:
+        return [*found, str(error)]
+    return [*found, requests.has_input, requests.held_bytes - requests.returned_bytes]
+
+
+@pytest.mark.parametrize("seed", range(100))
+def test_the_fast_paths_agree_with_the_normal_parser(seed, monkeypatch):
+    random = Random(seed)
+    words = {b"": 99, b"word": 500, b"*1": 50, b"$4": 50, b"\r": 50, b"\n": 50, b"a\r\n$1\r\nb": 1, b"x" * 1_500: 1}
+    counts = random.choices(random.sample([0, 1, 2, 3, 26, 63, 64, 300], random.randint(1, 3)), k=30)
+    data = b"".join(said(*random.choices(list(words), words.values(), k=count)) for count in counts)
+    at = random.randrange(len(data))
+    data = random.choice([data, data[:at], data[:at] + b"7" + data[at + 1 :]])
+    size, limits = random.choice([30, 700, 5_000, 100_000]), random.choice([(1_000, 0), (1_000, 300), (10**6, 0)])
+    packets = [data[at : at + size] for at in range(0, len(data), size)]
+
+    monkeypatch.setattr(module, "SPLIT_BYTES_MAX", random.choice([50, 500, 16_000]))
+    found = outcomes(parser(*limits), packets)
+    monkeypatch.setattr(module, "SPLIT_BYTES_MAX", 0)
+
+    assert found == outcomes(parser(*limits), packets)
+    assert TOO_LARGE == []
+
+
+@pytest.mark.parametrize(
+    "data", [(said("PING") + b"PING\r\n") * 5_000, said("GET", "\r\n") * 5_000, said(*["a", "\r\n"] * 5_000)],
+    ids=["inline", "pipeline", "arguments"],
+)  # fmt: skip
+def test_input_that_needs_the_normal_parser_is_split_only_once(data):
+    requests = parser(10**6)
+    requests._split_commands = commands = Mock(wraps=requests._split_commands)
+    requests._split_arguments = arguments = Mock(wraps=requests._split_arguments)
+
+    cut(requests, data)
+
+    assert commands.call_count + arguments.call_count == 1
