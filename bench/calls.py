@@ -74,22 +74,22 @@ _NOT_COUNTED = sys.stdlib_module_names | {"bench", "__main__"}
 
 #: Maximum calls per request type: the last count on Python 3.11, plus 1 %. Lower it after an optimization.
 CEILINGS = {
-    ONE_WRITE: 452,
-    FURTHER_WRITE: 36,
-    FURTHER_CACHE_WRITE: 69,
-    "lock acquire": 507,
-    "message put in": 525,
-    "cache write": 631,
+    ONE_WRITE: 440,
+    FURTHER_WRITE: 35,
+    FURTHER_CACHE_WRITE: 63,
+    "lock acquire": 494,
+    "message put in": 510,
+    "cache write": 574,
     "cache hit": 35,
-    "cache miss": 389,
-    "SET": 732,
+    "cache miss": 388,
+    "SET": 641,
     "each further SET": 67,
-    "HSET": 855,
+    "HSET": 716,
     "each further HSET": 103,
-    "ZADD": 994,
+    "ZADD": 776,
     "each further ZADD": 242,
     "HGET": 120,
-    BULLMQ_JOB: 4476,
+    BULLMQ_JOB: 3226,
 }
 
 
