@@ -1,9 +1,12 @@
 """Tests how collections are replicated, limited and shown. `test_differential.py` tests their commands."""
 
 import asyncio
+from random import Random
 
 import pytest
 
+from mufakat_server.services.redis.staging import SLICE_STEPS, StagedChanges
+from mufakat_server.services.redis.table import COMMANDS
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.redis.tools import Refused, redis_cluster
@@ -40,6 +43,30 @@ async def test_an_entry_holds_the_change_and_not_the_value(redis, client, kind, 
         assert not isinstance(await client(*words), Refused)
 
     assert [len(entry) < 500 for entry in entries] == [True] * 5
+
+
+@pytest.mark.parametrize("count", [3, 200], ids=["small", "large"])
+@pytest.mark.parametrize("words", [("field:1", 1), ("field:1", 1, "field:2", 2)], ids=["one field", "two fields"])
+async def test_hset_of_unchanged_values_counts_as_a_write(client, other, count, words):
+    await fill(client, "hash", count)
+    await client("WATCH", "k")
+
+    assert await other("HSET", "k", *words) == 0
+
+    await client.together(("MULTI",), ("DEL", "k"), ("EXEC",))
+    assert await client("HLEN", "k") == count
+
+
+async def test_a_zadd_of_500_new_members_needs_no_long_run(redis):
+    """The set grows through the sizes at which ranges are rewritten, read as a whole, and searched by key."""
+    staged = StagedChanges(redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get)
+    random = Random(1)
+    for first in range(0, 10_000, 500):
+        words = [word for n in range(first, first + 500) for word in (b"%r" % random.random(), b"member:%d" % n)]
+        staged.begin()
+
+        assert COMMANDS[b"ZADD"].on_staged(staged, [b"ZADD", b"k", *words]) == 500
+        assert staged.work_steps < SLICE_STEPS
 
 
 async def test_a_command_runs_again_if_another_node_has_changed_the_collection(client, other):
