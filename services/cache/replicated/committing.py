@@ -47,7 +47,7 @@ BARRIER_TOPIC = "cache.barrier"
 #: The log version from which a line without an expiry can be pinned.
 PINNED_FOREVER_SINCE = 8
 #: The cost of a splice (an edit of a Redis collection): `SPLICE_WORK`, plus 1 per `ELEMENTS_PER_WORK` elements.
-SPLICE_WORK, ELEMENTS_PER_WORK = 2, 32
+SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
 
 _KEY = itemgetter(0)
 

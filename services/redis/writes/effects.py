@@ -13,7 +13,7 @@ from mufakat_server.services.redis.writes.batch import Batch
 
 #: The weight of a part is its size plus these amounts for the work of applying it. A part takes about 10 ms.
 PART_WEIGHT = 512 << 10
-VERSION_WEIGHT, CHANGE_WEIGHT, SPLICE_WEIGHT, ELEMENT_WEIGHT = 100, 400, 1500, 40
+VERSION_WEIGHT, CHANGE_WEIGHT, SPLICE_WEIGHT, ELEMENT_WEIGHT = 100, 400, 500, 40
 
 
 def commit_of(batch: Batch, node: str, boot: str, seen_index: int) -> Commit:
