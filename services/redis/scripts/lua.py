@@ -271,6 +271,8 @@ class Interpreter:
         self._unlimit_memory()
         # A long command arrives as one table.
         words = [*given] if type(given[0]) is bytes else [*given[0].values()]
+        # A traceback must not keep that table. Releasing it uses its coroutine, which Lua may have freed by then.
+        del given
         assert self._stage is not None, "a script runs"
         try:
             reply = call(self._stage, words, self._is_read_only)

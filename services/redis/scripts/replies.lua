@@ -9,8 +9,8 @@ local error, next, rawget, tonumber, type, unpack = error, next, rawget, tonumbe
 local DEPTH_MAX = 100
 -- Each value of a script's reply counts as this many bytes, plus its length if it is a string.
 local VALUE_BYTES = 32
--- The script's reply goes to Python in batches of about this size.
-local BATCH_BYTES = 500 * VALUE_BYTES
+-- The script's reply goes to Python in batches of about this size. lupa needs quadratic time for a batch.
+local BATCH_BYTES = 100 * VALUE_BYTES
 
 -- Reading. `inputs.py` describes the forms of a reply.
 

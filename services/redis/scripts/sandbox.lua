@@ -20,8 +20,8 @@ local coroutine_create, coroutine_resume = coroutine.create, coroutine.resume
 local COMPILED_BYTES_MAX = 1024 * 1024
 -- Maximum length of an error message.
 local ERROR_BYTES_MAX = 10000
--- A command with more words goes to Python as a table, because Lua limits the stack of a C function.
-local WORDS_MAX = 7000
+-- A command with more words goes to Python as a table. lupa needs quadratic time for the arguments of a call.
+local WORDS_MAX = 50
 -- Estimated cost of a fast Redis command, in steps (see `limits.lua`).
 local CALL_STEPS = 500
 -- Source code is compiled in pieces of this length. The compiler cannot be interrupted within a piece.

@@ -1,5 +1,6 @@
 """Tests Lua scripts that handle much data. Stock Lua is the reference."""
 
+import traceback
 from random import Random
 
 import pytest
@@ -111,6 +112,15 @@ def test_unpack_returns_as_many_values_as_in_redis():
     assert run(text, *words[1:]) == words[1:]
     with pytest.raises(RedisError, match="too many results to unpack"):
         run(text, *words)
+
+
+def test_an_error_keeps_no_lua_table_alive(monkeypatch):
+    monkeypatch.setattr(lua, "call", lambda *_: 1 / 0)
+
+    with pytest.raises(ZeroDivisionError) as raised:
+        run("coroutine.wrap(function() redis.call('del', unpack(ARGV)) end)()", *[b"a"] * 100)
+
+    assert "<Lua table" not in repr([frame.f_locals for frame, _ in traceback.walk_tb(raised.tb.tb_next)])
 
 
 def test_a_script_can_have_a_long_text():
