@@ -36,6 +36,7 @@ from mufakat_server.services.cache.replicated.policies import (
     PINNED_EXPIRING,
     PLAIN,
 )
+from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
 
@@ -104,10 +105,10 @@ class CommitStore(AdmittingStore):
                 line = self._live(context, key)
             rows[key] = line
             found.append(line is not None)
-        edited = {}
+        edited, known = {}, self.precomputed.get(context.index, {})
         for edit in command.edits:
-            base = None if edit[2] is None else self._live(context, edit[2])
-            edited[edit[0]] = apply_edit(context, edit, None if base is None else base.value)
+            key, base = edit[0], None if edit[2] is None else self._live(context, edit[2])
+            edited[key] = apply_edit(context, edit, None if base is None else base.value, known.get(key))
         written, removed = self._resolve(context, command, rows, edited, self.line, self._time_ms)
         refusal = self._refusal(context, rows, written, DRAINING if command.uses_reserve else command.purpose)
         if refusal is not None:
@@ -254,12 +255,16 @@ class CommitStore(AdmittingStore):
         context.events.append((BARRIER_TOPIC, (context.index, tuple(sorted(holders)))))
 
 
-def apply_edit(context: ApplyContext, edit: Edit, base: bytes | Collection | None) -> Collection:
+def apply_edit(
+    context: ApplyContext, edit: Edit, base: bytes | Collection | None, known: Precomputed | None = None
+) -> Collection:
     """Returns the collection that the edit produces from the value `base`."""
     _, kind, _, splices = edit
-    edited = Collection(intern(kind), base.root) if isinstance(base, Collection) else Collection(intern(kind))
     for splice in splices:
         context.work += SPLICE_WORK + len(splice[2]) // ELEMENTS_PER_WORK
+    if known is not None and known.matches(edit, base):
+        return known.result
+    edited = Collection(intern(kind), base.root) if isinstance(base, Collection) else Collection(intern(kind))
     return edited.splice_all(splices)
 
 

@@ -39,6 +39,7 @@ from mufakat_server.services.cache.replicated.limits import LIMITS, TAG_OVERHEAD
 from mufakat_server.services.cache.replicated.line import Invalidated, Line, Statistics, Transition
 from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Written
 from mufakat_server.services.cache.replicated.policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
+from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from mufakat_server.services.cache.replicated.recency import RecentLines
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
 from mufakat_server.services.cache.replicated.scripts import Scripts
@@ -126,6 +127,8 @@ class LineStore:
         self._removals = Removals()
         self._uploads = Uploads()
         self.replies = KeptReplies()
+        #: Log index -> key -> the result of its edit. The leader adds and removes these. They are not replicated.
+        self.precomputed: dict[int, dict[str, Precomputed]] = {}
         self._set_large(None)
         self.scripts = Scripts()
         self.subscriptions = Subscriptions()

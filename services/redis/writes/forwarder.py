@@ -205,10 +205,8 @@ class Forwarder:
     def _answer_released(self) -> None:
         context, released_index = self._context, self._node.core.leases.released_index
         while self._applied and self._applied[0].replied.index <= released_index:
-            applied, grant = self._applied.popleft(), context.parts[Coherence].grant
-            for key in applied.keys:
-                grant(key, applied.replied.index)
-            served = context.metrics.served
+            applied, served = self._applied.popleft(), context.metrics.served
+            context.parts[Coherence].grant_all(applied.keys, applied.replied.index)
             for pending, reply in applied.answers:
                 served.cache_writes += reply.changes
                 pending.answer(context, applied.replied, reply)

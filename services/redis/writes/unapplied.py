@@ -5,13 +5,15 @@ that it has read. If a predecessor fails, or another entry changes the key, the 
 """
 
 from collections import deque
+from collections.abc import Iterable
 from itertools import islice
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE
+from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, Edit
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.redis.drafts import Draft
 from mufakat_server.services.redis.expiries import StoredTtl
@@ -47,6 +49,20 @@ class Unapplied:
         self._store = store
         #: Newest first.
         self.batches: deque[Appended] = deque()
+
+    def add(self, appended: Appended, edits: Iterable[Edit]) -> None:
+        """Adds the batch that has just run. `edits` are those of its commit."""
+        staged, precomputed = appended.batch.staged, {}
+        for name, _, base, splices in edits:
+            line, draft = None if base is None else self.line(staged.now_ms, base), staged.changes[name].value
+            assert isinstance(draft, Draft)
+            precomputed[name] = Precomputed(None if line is None else line.value, splices, draft.value)
+        self._store.precomputed[appended.index] = precomputed
+        self.batches.appendleft(appended)
+
+    def pop_oldest(self) -> Appended:
+        del self._store.precomputed[self.batches[-1].index]
+        return self.batches.pop()
 
     def line(self, time_ms: int, name: str, skipped: int = 0) -> Line | None:
         """Returns the live line of a key after all batches except the `skipped` newest ones."""

@@ -23,7 +23,7 @@ from mufakat_server.raft.core.types import NOT_OPEN
 from mufakat_server.services.api.answers import error_of
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.commands import SettleLarge
+from mufakat_server.services.cache.replicated.commands import Edit, SettleLarge
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.errors import from_api
@@ -101,6 +101,7 @@ class Writer:
         """Drops all requests. Their origins send them to the next leader, unless their entries are committed."""
         if self._long_write is not None:
             self._long_write.cancel()
+        self._store.precomputed.clear()
         self._node.proposals.gate = None
         self._node.proposals.review_held(now_ms, self._hold_ms_max)
 
@@ -108,7 +109,7 @@ class Writer:
         """Does the work that is possible now. Returns False if nothing is left."""
         core, applied_index, batches = self._node.core, self._node.applier.applied_index, self._unapplied.batches
         while batches and batches[-1].index <= applied_index:
-            batches.pop().origin.batches -= 1
+            self._unapplied.pop_oldest().origin.batches -= 1
         if self._long_write is not None:
             self._follow(self._long_write)
         if core.opening_index != NOT_OPEN and not core.transfer.to:
@@ -173,7 +174,7 @@ class Writer:
         staged = self._views.open(partial(self._unapplied.line, time_ms), time_ms)
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
         batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
-        data = self._fill(batch, origin, is_large_open)
+        data, edits = self._fill(batch, origin, is_large_open)
         if data is None or len(data) > BATCH_BYTES_MAX:
             self._long += [(origin, job) for job in batch.jobs]
         elif batch.jobs:
@@ -182,15 +183,16 @@ class Writer:
             except ProposalRefused:
                 origin.ready.extendleft(reversed(batch.jobs))
                 raise
-            self._unapplied.batches.appendleft(Appended(index, origin, batch))
+            self._unapplied.add(Appended(index, origin, batch), edits)
             origin.batches += 1
             origin.singles = max(0, origin.singles - 1)
         if origin.ready and origin.batches < BATCHES_MAX:
             self._node.wake()
 
-    def _fill(self, batch: Batch, origin: Origin, is_large_open: bool) -> bytes | None:
-        """Runs ready requests and returns their log entry. Returns None after a bug, which must not end the leader:
-        the origin would send the same request to the next one. As long writes, only the faulty commands fail."""
+    def _fill(self, batch: Batch, origin: Origin, is_large_open: bool) -> tuple[bytes | None, tuple[Edit, ...]]:
+        """Runs ready requests, and returns their log entry and its edits. There is no entry after a bug, which must
+        not end the leader: the origin would send the same request to the next one. As long writes, only the faulty
+        commands fail."""
         try:
             while origin.ready and batch.takes(origin.ready[0]) and not (origin.is_large and batch.jobs):
                 job, verdict = origin.ready.popleft(), Verdict.LONG
@@ -199,10 +201,11 @@ class Writer:
                 finally:
                     if verdict is not Verdict.RAN:
                         (self._blocked if verdict is Verdict.BLOCKED else self._long).append((origin, job))
-            return encode_command(commit_of(batch, origin.node, origin.boot, origin.seen_index))
+            commit = commit_of(batch, origin.node, origin.boot, origin.seen_index)
+            return encode_command(commit), commit.edits
         except Exception as error:
             log.error("a command failed", repr(type(error)), exc_info=error)
-            return None
+            return None, ()
 
     def on_failed(self, index: int, answer: dict[str, Any]) -> None:
         """Handles an entry that has just been applied without an effect."""

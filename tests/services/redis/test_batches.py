@@ -7,6 +7,7 @@ import pytest
 from mufakat_server.raft.errors import Overloaded
 from mufakat_server.services.cache.replicated import kept_replies
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Put
+from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from mufakat_server.services.redis.writes.forwarder import Forwarder
 from mufakat_server.services.redis.writes.messages import Request
 from mufakat_server.services.replicated.limits import SetLimits
@@ -26,6 +27,21 @@ async def test_concurrent_commands_share_an_entry(redis):
 
     assert list(range(1, 51)) == sorted(told)
     assert redis.cluster.log.index - before <= 3
+
+
+async def test_the_leader_reuses_its_collections_and_then_forgets_them(redis, client, other, monkeypatch):
+    """The batches of two nodes run on top of each other."""
+    found, matches = [], Precomputed.matches
+    monkeypatch.setattr(Precomputed, "matches", lambda *arguments: found.append(matches(*arguments)) or found[-1])
+    leader, follower, *_ = (node.machine.inner for node in redis.cluster.log.nodes)
+    third = await redis.connect("node3")
+
+    await asyncio.gather(other("RPUSH", "a", 1), third("RPUSH", "a", 2))
+    await client.together(("RENAME", "a", "b"), ("RPUSH", "b", 3), ("RPUSH", "a", 4))
+
+    assert found == [True] * 4
+    assert list(leader.snapshot()) == list(follower.snapshot())
+    await eventually(lambda: not leader.precomputed)
 
 
 async def test_a_pipeline_continues_after_errors(client):

@@ -280,6 +280,8 @@ async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
     log, nodes = redis.cluster.log, cycle(redis.ports)
 
     def follow_the_clock():
+        # The leader does not run the splices in its entries, so its replies cannot show that they are correct.
+        assert list(log.nodes[0].machine.inner.snapshot()) == list(log.nodes[1].machine.inner.snapshot())
         log.advance(int(time.monotonic() * 1000 - start_ms) - log.time_ms)
 
     async with redis_server(tmp_path) as connect:

@@ -1,0 +1,20 @@
+"""Lets the leader skip the splices of its own commits, because it has already run them to compute the replies.
+
+The result of an edit depends only on its kind, its splices and its immutable base. A precomputed result is used only
+if all three match. So it does not matter who wrote the entry, or what has happened to the keys in the meantime.
+"""
+
+from msgspec import Struct
+
+from mufakat_server.services.cache.replicated.collection import Collection, Splice
+from mufakat_server.services.cache.replicated.commands import Edit
+
+
+class Precomputed(Struct, frozen=True, gc=False):
+    base: bytes | Collection | None
+    splices: list[Splice]
+    result: Collection
+
+    def matches(self, edit: Edit, base: bytes | Collection | None) -> bool:
+        # A decoded entry has lists instead of tuples.
+        return base is self.base and edit[1] == self.result.kind and [*map(tuple, edit[3])] == self.splices
