@@ -76,6 +76,7 @@ class CommitStore(AdmittingStore):
     def _conflict(self, context: ApplyContext, command: Commit) -> dict[str, Any] | None:
         """Returns the rejection of a commit whose reads are outdated, or None."""
         context.work += len(command.versions)
+        # The loops over a commit's keys inline `_row`, and call `_live` only for a line that can be dead.
         parts, pinned = self._lines.parts, self._pinned
         for key, version in sorted(command.versions, key=_KEY):
             line = pinned.get(key) or parts[hash(key) & PART_MASK].get(key)
@@ -153,9 +154,9 @@ class CommitStore(AdmittingStore):
             source = expires_at = date_ms = None
             if ttl_ms is not None or key in sources:
                 source = line if ttl_ms == KEEP_EXPIRY else find(sources[key]) if key in sources else None
-                if source is not None:
+                if source is not None and source.expires_at is not None:
                     expires_at, date_ms = self._expiry_of(source)
-                elif ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
+                elif source is None and ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
                     expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
             is_claimed, is_lock = key in claimed and len(value) <= CLAIMED_BYTES_MAX, False
             if not isinstance(value, bytes):
@@ -180,7 +181,7 @@ class CommitStore(AdmittingStore):
             key = gone.key
             if key in self._fill_leases.by_key:
                 self._end_lease(context, key)
-            if line := self._row(key):
+            if line := self._pinned.get(key) or self._lines.parts[hash(key) & PART_MASK].get(key):
                 self._drop(context, line, "move" if gone.how == MOVED else "delete")
             if gone.how in (TRANSIENT, MOVED) and context.version >= REMOVALS_SINCE:
                 self._removals.add(key, context.index)

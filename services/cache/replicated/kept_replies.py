@@ -35,7 +35,8 @@ class _Mailbox(Struct):
 
     def remove_oldest(self) -> None:
         removed = self.kept.popleft()
-        self.size -= sum(map(len, removed.pieces))
+        for piece in removed.pieces:
+            self.size -= len(piece)
         self.removed_index = removed.index
 
 
@@ -49,7 +50,8 @@ class KeptReplies:
             self._by_node[node] = _Mailbox()
         mailbox = self._by_node[node]
         mailbox.kept.append(replied)
-        mailbox.size += sum(map(len, replied.pieces))
+        for piece in replied.pieces:
+            mailbox.size += len(piece)
         while mailbox.kept and (mailbox.kept[0].index <= seen_index or mailbox.size > REPLIES_BYTES_MAX):
             mailbox.remove_oldest()
         for each in self._by_node.values():

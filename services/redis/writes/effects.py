@@ -1,6 +1,6 @@
 """Converts the changes of a batch to log commands: one `Commit`, or the parts of a large commit."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from mufakat_server.common.wire import pack_known
@@ -18,30 +18,45 @@ VERSION_WEIGHT, CHANGE_WEIGHT, SPLICE_WEIGHT, ELEMENT_WEIGHT = 100, 400, 500, 40
 
 def commit_of(batch: Batch, node: str, boot: str, seen_index: int) -> Commit:
     staged = batch.staged
-    items = staged.changes.items()
+    changes, drafts, copied_expiries, claimed = _fields_of(staged.changes.items())
     return Commit(
         tuple(dict(batch.versions()).items()),
-        tuple([_change_of(name, change) for name, change in items]),
+        tuple(changes),
         node,
         scripts=tuple(staged.loaded.values()),
-        edits=tuple([change.value.edit(name) for name, change in items if type(change.value) is Draft]),
+        edits=tuple([draft.edit(name) for name, draft in drafts]),
         messages=tuple(staged.messages),
         missing=tuple(batch.missing),
         wall_ms=staged.wall_ms,
-        copied_expiries=tuple([(key, each.ttl_ms.line.key) for key, each in items if type(each.ttl_ms) is StoredTtl]),
+        copied_expiries=tuple(copied_expiries),
         replies=pack_known((boot, batch.replies)),
         seen_index=seen_index,
         purpose=staged.purpose,
-        claimed=tuple([name for name, change in items if change.is_claim]),
+        claimed=tuple(claimed),
     )
 
 
-def _change_of(name: str, change: StagedChange) -> Change:
-    if change.value is None:
-        return name, None, change.removal, (), False
-    # The edit of a collection has its elements. The encoder accepts only plain integers.
-    value = KEEP_VALUE if isinstance(change.value, Draft) else change.value
-    return name, value, change.ttl_ms and int(change.ttl_ms), change.tags, change.is_pinned
+def _fields_of(
+    items: Iterable[tuple[str, StagedChange]],
+) -> tuple[list[Change], list[tuple[str, Draft]], list[tuple[str, str]], list[str]]:
+    """Returns the `changes` of a commit, the drafts for its `edits`, its `copied_expiries` and its `claimed`."""
+    changes: list[Change] = []
+    drafts, copied_expiries, claimed = [], [], []
+    for name, change in items:
+        value, ttl_ms = change.value, change.ttl_ms
+        if change.is_claim:
+            claimed.append(name)
+        if type(ttl_ms) is StoredTtl:
+            copied_expiries.append((name, ttl_ms.line.key))
+        if value is None:
+            changes.append((name, None, change.removal, (), False))
+            continue
+        if not isinstance(value, bytes):
+            drafts.append((name, value))
+            value = KEEP_VALUE
+        # The encoder accepts only plain integers.
+        changes.append((name, value, ttl_ms and int(ttl_ms), change.tags, change.is_pinned))
+    return changes, drafts, copied_expiries, claimed
 
 
 def parts_of(batch: Batch, boot: str) -> Iterator[StagePart]:
@@ -77,13 +92,13 @@ class _Part:
             self._add("versions", item, VERSION_WEIGHT + len(item[0]))
             yield
         for name, change in staged.changes.items():
-            if isinstance(change.value, Draft):
-                yield from self._add_edit(change.value.edit(name, staged.spend))
-            if isinstance(change.ttl_ms, StoredTtl):
-                self._add("copied_expiries", (name, change.ttl_ms.line.key), len(change.ttl_ms.line.key))
-            if change.is_claim:
+            (each,), drafts, copied_expiries, claimed = _fields_of([(name, change)])
+            for _, draft in drafts:
+                yield from self._add_edit(draft.edit(name, staged.spend))
+            for copied in copied_expiries:
+                self._add("copied_expiries", copied, len(copied[1]))
+            if claimed:
                 self._add("claimed", name, len(name))
-            each = _change_of(name, change)
             self._add("changes", each, CHANGE_WEIGHT * (1 + len(change.tags)) + len(name) + len(each[1] or b""))
             yield
         for message in staged.messages:
