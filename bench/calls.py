@@ -82,14 +82,14 @@ CEILINGS = {
     "cache write": 574,
     "cache hit": 35,
     "cache miss": 388,
-    "SET": 641,
-    "each further SET": 67,
-    "HSET": 716,
-    "each further HSET": 103,
-    "ZADD": 776,
-    "each further ZADD": 242,
+    "SET": 639,
+    "each further SET": 39,
+    "HSET": 709,
+    "each further HSET": 63,
+    "ZADD": 761,
+    "each further ZADD": 115,
     "HGET": 120,
-    BULLMQ_JOB: 3226,
+    BULLMQ_JOB: 3106,
 }
 
 
