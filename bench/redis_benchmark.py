@@ -76,7 +76,7 @@ LOADS = {
     "`EVAL` that increments one key": Load(("eval", COUNT, "1", "count")),
     "`EVAL` that increments one of 1,000 keys": Load(("eval", COUNT, "1", f"count:{RANDOM}")),
     "`APPEND` to one key": Load(("append", GROWING, "x")),
-    "`HSET`": Load(("hset", GROWING, f"field:{RANDOM}", "x")),
+    "`HSET`": Load(("hset", GROWING, f"field:{RANDOM}", RANDOM)),
     "`LPUSH`": Load(("lpush", GROWING, "x")),
     "`ZADD`": Load(("zadd", GROWING, RANDOM, f"member:{RANDOM}")),
     "`XADD`": Load(("xadd", GROWING, "*", "field", "x")),
