@@ -46,6 +46,9 @@ BATCHES_MAX = 2
 SERIAL_ENTRIES = 32
 #: The requests of a larger batch become long writes.
 BATCH_BYTES_MAX = 7 << 20
+#: Followers learn at once that a batch with more work is committed, and apply it while the leader runs the next one.
+#: Otherwise, they would learn it with the next entry, and would apply it before they confirm that entry.
+HEAVY_STEPS = 30_000
 #: While requests wait, the log gets an entry at this interval. Their origins give up if the log stands still.
 PROGRESS_MS = 250
 
@@ -184,6 +187,9 @@ class Writer:
                 origin.ready.extendleft(reversed(batch.jobs))
                 raise
             self._unapplied.add(Appended(index, origin, batch), edits)
+            if staged.steps > HEAVY_STEPS:
+                for follower in self._node.core.progress:
+                    self._node.core.hurry_commit(follower)
             origin.batches += 1
             origin.singles = max(0, origin.singles - 1)
         if origin.ready and origin.batches < BATCHES_MAX:
