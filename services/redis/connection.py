@@ -25,11 +25,11 @@ from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.finishing import Finisher
 from mufakat_server.services.redis.flow import command_limits
-from mufakat_server.services.redis.hits import Hits
+from mufakat_server.services.redis.hits import Hits, known_reads, read_of, remember
 from mufakat_server.services.redis.output import HELD_BYTES_MAX
 from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.replies import RedisError, encode
-from mufakat_server.services.redis.requests import GET_PREFIX, READ_BYTES_MAX, ProtocolError, Requests, key_of_read
+from mufakat_server.services.redis.requests import SINGLE_BYTES_MAX, ProtocolError, Requests
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, metric_name_of
 
@@ -68,8 +68,6 @@ class RedisConnection(Hits):
         self._on_close = on_close
         #: True if `data_received` may handle a single short command without buffering it (the fast path).
         self._is_fast_path_open = False
-        #: The client's database, for the fast path.
-        self._database = 0
         #: Set while commands run in a task.
         self.task: asyncio.Task[None] | None = None
         #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
@@ -137,12 +135,6 @@ class RedisConnection(Hits):
             self._update_fast_path(self.session)
 
     def data_received(self, data: bytes) -> None:
-        is_fast = self._is_fast_path_open and len(data) <= READ_BYTES_MAX
-        if is_fast and data.startswith(GET_PREFIX):
-            reply = self._get_reply(key_of_read(data, self._database))
-            if reply is not None:
-                self._send(reply)
-                return
         session, transport = self.session, self.transport
         if session is None or transport is None:
             return
@@ -150,10 +142,17 @@ class RedisConnection(Hits):
             if self._finisher is not None:
                 self._finisher.on_late_input(data)
             return
-        words = self._requests.parse_single(data) if is_fast else None
-        if words is not None and (reply := self._hit_reply(session, words)) is not None:
-            self._send(reply)
-            return
+        words: Arguments | None = None
+        if self._is_fast_path_open and len(data) <= SINGLE_BYTES_MAX:
+            read = known_reads.get(data)
+            if read is None or read.database != session.database:
+                words = self._requests.parse_single(data)
+                if read := None if words is None else read_of(words, session.database):
+                    remember(data, read)
+            if read is not None and (reply := self._hit_reply(read, session.protocol)):
+                self._send(reply)
+                return
+            words = words if read is None else read.words
         self._is_fast_path_open = False
         if self._pauses.is_abandoned(transport):
             transport.abort()
@@ -243,7 +242,6 @@ class RedisConnection(Hits):
 
     def _update_fast_path(self, session: Session) -> None:
         """Decides whether the next command may take the fast path. Called when no command is left."""
-        self._database = session.database
         self._is_fast_path_open = (
             not self._is_serving
             and self._drained is None
@@ -256,11 +254,12 @@ class RedisConnection(Hits):
     def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
         """Replies to consecutive local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is reached.
         Returns the first command that has no reply yet, or None."""
+        may_hit = session.can_read_directly and not self._held.parts
         while arguments is not None and not session.is_ending:
-            if self._drained is not None or self._held.parts or self._turn_commands >= COMMANDS_PER_TURN:
+            if not may_hit or self._drained is not None or self._turn_commands >= COMMANDS_PER_TURN:
                 return arguments
-            reply = self._hit_reply(session, arguments) if session.can_read_directly else None
-            if reply is None:
+            read = read_of(arguments, session.database)
+            if read is None or (reply := self._hit_reply(read, session.protocol)) is None:
                 return arguments
             self._replies.append(reply)
             self._reply_bytes += len(reply)

@@ -13,10 +13,7 @@ cuts such an argument, so it is shorter than announced.)
 import shlex
 from collections import deque
 from collections.abc import Callable
-from functools import lru_cache
 from io import BytesIO
-
-from mufakat_server.services.cache.databases import name_in
 
 #: Memory overhead per argument: a Python object and its list slot.
 ARGUMENT_OVERHEAD_BYTES = 48
@@ -50,11 +47,8 @@ PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
 _HTTP_PREFIXES = (b"POST ", b"GET /", b"HOST:")
 
-#: A single `GET key` has a fast path. It is tried only for input with this prefix and at most this size.
-GET_PREFIX = b"*2\r\n$3\r\n"
-READ_BYTES_MAX = 512
-#: Number of parsed inputs that this fast path memoizes.
-READS_MAX = 16_384
+#: Maximum size of the input for `parse_single`. It is below the lowest possible limit of a command.
+SINGLE_BYTES_MAX = 1000
 
 
 class ProtocolError(Exception):
@@ -333,14 +327,3 @@ def _uniform_commands(lines: list[bytes]) -> tuple[list[list[bytes]], int] | Non
             return None
         columns.append(column)
     return [*map(list, zip(*columns, strict=True))], used
-
-
-@lru_cache(READS_MAX)
-def key_of_read(data: bytes, database: int) -> str:
-    """Returns the internal key name if `data` is exactly one `GET`, otherwise "". Memoized: most reads repeat."""
-    requests = Requests(lambda: (2 * READ_BYTES_MAX, 0))
-    requests.feed(data)
-    command = requests.next()
-    if requests.has_input or not command or len(command) != 2 or command[0] not in (b"GET", b"get"):
-        return ""
-    return name_in(database, command[1])

@@ -358,11 +358,17 @@ class StagedChanges(Savepoints):
         if not after.root.count:
             self.remove(key)
             return after
-        draft = self._draft(name, before)
-        changed, earlier = draft.after(splices, after), self.changes.get(name)
-        self.spend((changed.size - draft.size) // BYTES_PER_STEP)
+        earlier = self.changes.get(name)
+        if earlier is not None and type(draft := earlier.value) is Draft:
+            tags = earlier.tags
+        else:
+            draft, tags = Draft(before, name if before.root.count else None), self._tags(name)
+        changed = draft.after(splices, after)
+        # The next call pauses if necessary.
+        self.work_steps += (changed.size - draft.size) // BYTES_PER_STEP
+        self._use(name)
         ttl_ms, is_claim = (KEEP_EXPIRY, False) if earlier is None else (earlier.ttl_ms, earlier.is_claim)
-        self._change(name, StagedChange(changed, ttl_ms, self._tags(name), is_claim=is_claim))
+        self._record(name, StagedChange(changed, ttl_ms, tags, False, None, is_claim))
         return after
 
     def expire(self, key: bytes, ttl_ms: int | None) -> None:

@@ -73,6 +73,7 @@ class Core:
     """A fake Raft core, which is also its own log and leases. The first node leads for ever."""
 
     opening_index = term_start_index = 0
+    progress = ()
     transfer, snapshot = SimpleNamespace(to=""), SimpleNamespace(index=0)
     timeouts = SimpleNamespace(factor=1, awake_ms=lambda since_ms, now_ms: 0)
 

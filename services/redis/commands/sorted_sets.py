@@ -14,9 +14,11 @@ from mufakat_server.services.cache.layouts import (
     score_bytes,
     score_of,
 )
+from mufakat_server.services.cache.replicated.collection import Splice
 from mufakat_server.services.cache.replicated.leaves import Found
 from mufakat_server.services.redis.blocking import blocks, pops
 from mufakat_server.services.redis.containers import (
+    FIND_STEPS,
     READ_PER_FIND,
     SINGLY_MAX,
     Container,
@@ -75,6 +77,22 @@ class SortedSet(Container):
         """Works like `scored`, for members that are not part of the reply."""
         for keys, _ in self.pages(self.size + start, self.size + stop):
             yield from _scored(self.staged, keys)
+
+    def add(self, member: bytes, score: float) -> bool:
+        """Sets the score of one member, faster than `change`. Returns whether the member is new."""
+        self.staged.spend(3 * FIND_STEPS)
+        find, key, new = self.value.find, BY_MEMBER + hashed(member), score_bytes(score)
+        position, old = find(key)
+        if old == new:
+            return False
+        new_at = find(by_score := BY_SCORE + new + member)[0]
+        splices: list[Splice] = [(new_at, new_at, [by_score], [b""])]
+        if old is not None:
+            # A lower new score has moved the old element by one position.
+            old_at = find(BY_SCORE + old + member)[0] + (new < old)
+            splices.append((old_at, old_at + 1, [], []))
+        self.apply([*splices, (position, position + (old is not None), [key], [new])])
+        return old is None
 
     def change(self, scores: Mapping[bytes, bytes | None], found: Mapping[bytes, Found]) -> None:
         """Stores an encoded score for each key of the first half; None removes the member. `found` is the result of
@@ -174,6 +192,9 @@ def zincrby(staged: StagedChanges, arguments: Arguments) -> Any:
 def _add(staged: StagedChanges, key: bytes, flags: set[bytes], words: Arguments) -> Any:
     members = words[1::2]
     accept(staged, members)
+    if len(members) == 1 and not flags:
+        score = double(words[0])
+        return int(SortedSet(staged, key).add(members[0], score))
     scores = [*map(double, paced_strings(staged, words[::2]))]
     found, keys = SortedSet(staged, key), _keys_of(staged, members)
     before = found.find_all(keys)

@@ -20,6 +20,12 @@ from mufakat_server.services.redis.expiries import StoredTtl
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.writes.batch import Batch, Job
 
+#: Maximum number of unapplied batches of one origin. Two keep the nodes busy; more would only make them smaller.
+BATCHES_MAX = 2
+#: While a batch is not applied, the next one needs this share of its requests. Each entry has a fixed cost, and
+#: without this rule the first request to arrive would get an entry for itself.
+NEXT_BATCH_SHARE = 0.8
+
 _NO_HOLDERS = Directories().empty
 
 
@@ -32,10 +38,18 @@ class Origin(Struct, eq=False):
     is_large: bool
     ready: deque[Job]
     seen_index: int = 0
-    #: The number of its unapplied batches.
+    #: The number of its unapplied batches, and of the requests in the newest one.
     batches: int = 0
+    newest_requests: int = 0
     #: This many commands each get their own batch, to find out which of them exceed a storage quota.
     singles: int = 0
+
+    @property
+    def is_due(self) -> bool:
+        """True if its next batch should run now."""
+        if not self.batches:
+            return bool(self.ready)
+        return self.batches < BATCHES_MAX and len(self.ready) >= NEXT_BATCH_SHARE * self.newest_requests
 
 
 class Appended(Struct):
@@ -59,10 +73,13 @@ class Unapplied:
             precomputed[name] = Precomputed(None if line is None else line.value, splices, draft.value)
         self._store.precomputed[appended.index] = precomputed
         self.batches.appendleft(appended)
+        appended.origin.batches += 1
+        appended.origin.newest_requests = len(appended.batch.jobs)
 
-    def pop_oldest(self) -> Appended:
-        del self._store.precomputed[self.batches[-1].index]
-        return self.batches.pop()
+    def remove_oldest(self) -> None:
+        oldest = self.batches.pop()
+        oldest.origin.batches -= 1
+        del self._store.precomputed[oldest.index]
 
     def line(self, time_ms: int, name: str, skipped: int = 0) -> Line | None:
         """Returns the live line of a key after all batches except the `skipped` newest ones."""

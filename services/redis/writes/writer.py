@@ -39,8 +39,6 @@ from mufakat_server.services.redis.writes.reservations import Reservations
 from mufakat_server.services.redis.writes.unapplied import Appended, Origin, Unapplied
 from mufakat_server.services.replicated.envelope import append_encoded, encode_command
 
-#: Maximum number of unapplied batches of one origin. Two keep the nodes busy; more would only make them smaller.
-BATCHES_MAX = 2
 #: For this many entries after a full cache has rejected a batch, the origins take turns with one batch at a time. A
 #: batch on top of a rejected one fails too, so producers that retry would otherwise starve the workers.
 SERIAL_ENTRIES = 32
@@ -87,11 +85,10 @@ class Writer:
     def accept(self, node: str, message: Requests) -> None:
         for request in message.requests:
             key = node, message.boot, request.size() > SECTION_BYTES
-            if key not in self._origins:
-                self._origins[key] = Origin(*key, deque())
-            origin = self._origins[key]
+            origin = self._origins.get(key) or self._origins.setdefault(key, Origin(*key, deque()))
             origin.seen_index = message.seen_index
-            origin.ready.append(Job(request, self._kill_script(request) if _is_kill(request) else None))
+            is_kill = self._long_write is not None and _is_kill(request)
+            origin.ready.append(Job(request, self._kill_script(request) if is_kill else None))
         if withdrawn := {(node, message.boot, number) for number in message.withdrawn}:
             ready = [(origin, job) for origin in self._origins.values() for job in origin.ready]
             appended = [(each.origin, job) for each in self._unapplied.batches for job in each.batch.jobs]
@@ -112,7 +109,7 @@ class Writer:
         """Does the work that is possible now. Returns False if nothing is left."""
         core, applied_index, batches = self._node.core, self._node.applier.applied_index, self._unapplied.batches
         while batches and batches[-1].index <= applied_index:
-            self._unapplied.pop_oldest().origin.batches -= 1
+            self._unapplied.remove_oldest()
         if self._long_write is not None:
             self._follow(self._long_write)
         if core.opening_index != NOT_OPEN and not core.transfer.to:
@@ -133,7 +130,7 @@ class Writer:
                 _requeue(self._lost)
             is_serial = applied_index < self._serial_until_index
             for origin in self._next_in_turn() if is_serial else self._origins.values():
-                if origin.ready and origin.batches < BATCHES_MAX:
+                if origin.is_due:
                     self._run_batch(origin, now_ms, is_large_open)
             if self._reservations.contested or (self._node.proposals.gate and not is_large_open):
                 self._reservations.contested.clear()
@@ -190,9 +187,8 @@ class Writer:
             if staged.steps > HEAVY_STEPS:
                 for follower in self._node.core.progress:
                     self._node.core.hurry_commit(follower)
-            origin.batches += 1
             origin.singles = max(0, origin.singles - 1)
-        if origin.ready and origin.batches < BATCHES_MAX:
+        if origin.is_due:
             self._node.wake()
 
     def _fill(self, batch: Batch, origin: Origin, is_large_open: bool) -> tuple[bytes | None, tuple[Edit, ...]]:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mufakat_server.services.redis import hits
 from mufakat_server.services.redis.requests import Requests
 from mufakat_server.services.redis.session import Session
 from tests.services.redis.tools import said
@@ -57,6 +58,7 @@ async def test_errors_long_reads_and_reads_of_other_keys_run_in_a_task(client, i
 
 async def test_a_read_uses_the_database_protocol_and_transaction_of_its_client(client):
     await client("HSET", "k", "f", "zero")
+    assert await client("HGETALL", "k") == [b"f", b"zero"]
     await client.together(("SELECT", 1), ("HSET", "k", "f", "one"), ("HELLO", 3))
     assert await client("HGETALL", "k") == {b"f": b"one"}
     await client("MULTI")
@@ -69,6 +71,13 @@ async def test_the_metrics_count_each_hit_once(redis, client):
     await client("HGET", "k", "f")
     await client.together(*[("HGET", "k", "f")] * 300)
     assert metrics.served.cache_reads == metrics.cache_hit_total.labels().value == 301
+
+
+async def test_the_number_of_known_reads_is_limited(client, monkeypatch):
+    monkeypatch.setattr(hits, "KNOWN_READS_MAX", 3)
+    await client("RPUSH", "limited", *range(10))
+    assert [int(await client("LINDEX", "limited", index)) for index in range(10)] == [*range(10)]
+    assert 0 < len(hits.known_reads) <= 3
 
 
 def test_only_exactly_one_command_is_parsed_as_a_single_command():
