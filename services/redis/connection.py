@@ -230,7 +230,7 @@ class RedisConnection(Hits):
         session = self.session
         return "" if session is None else (session.name or session.library.get("LIB-NAME", b"")).decode()
 
-    def _next(self, session: Session) -> Arguments | None:
+    def _next(self) -> Arguments | None:
         """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""
         if self._broken is None:
             try:
@@ -266,7 +266,7 @@ class RedisConnection(Hits):
             self._turn_commands += 1
             if self._reply_bytes > WRITTEN_BYTES_MAX:
                 self._write()
-            arguments = self._next(session)
+            arguments = self._next()
         if self._broken is not None and not session.is_ending:
             session.is_ending = True
             self._reply(session, self._broken)
@@ -275,7 +275,7 @@ class RedisConnection(Hits):
     def _begin(self, session: Session, transport: asyncio.Transport) -> None:
         """Starts to run the received commands. Replies at once where possible."""
         self._turn_commands = self._turn_bytes = 0
-        arguments = self._reply_local_hits(session, self._next(session))
+        arguments = self._reply_local_hits(session, self._next())
         self._write()
         # A task parses the remaining chunks of a long command, with a pause after each.
         if arguments is None and not self._requests.chunks:
@@ -338,7 +338,7 @@ class RedisConnection(Hits):
             if size > BYTES_PER_TURN if batch else command.right == "reader":
                 break
             batch.append((command, following))
-            following = self._next(session)
+            following = self._next()
         return batch, following
 
     def _run_batch(self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand]) -> None:
@@ -393,7 +393,7 @@ class RedisConnection(Hits):
                 self._release_commands(session, keeps_last=following is not None)
                 if self._record_memory() and session.queue is not None:
                     await self._reserve(0)
-                following = self._reply_local_hits(session, self._next(session) if following is None else following)
+                following = self._reply_local_hits(session, self._next() if following is None else following)
                 if following is not None:
                     batch, following = self._collect_batch(session, following)
                 elif self._requests.chunks:

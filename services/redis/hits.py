@@ -39,12 +39,13 @@ known_reads: dict[bytes, Read] = {}
 def read_of(words: Arguments, database: int) -> Read | None:
     """Returns None unless the command is valid, and reads exactly the key in its first argument."""
     count = len(words)
-    command = COMMANDS.get(words[0].upper()) if count > 1 else None
+    if count < 2 or len(words[1]) > KEY_BYTES_MAX:
+        return None
+    command = COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper())
     if command is None or not command.is_read or command.on_session or command.subcommands:
         return None
-    if (count != command.arity and count not in command.counts) or len(words[1]) > KEY_BYTES_MAX:
-        return None
-    if command.keys is not ONE_KEY and command.keys_of(words) != [words[1]]:
+    is_plain = count == command.arity and command.keys is ONE_KEY
+    if not is_plain and (count not in command.counts or command.keys_of(words) != [words[1]]):
         return None
     return Read(command, words, database, name_in(database, words[1]))
 

@@ -20,7 +20,7 @@ from mufakat_server.common.json import encode
 
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 NUMBER_MIN, NUMBER_MAX = -(2**63), 2**63 - 1
-_QUOTE, _BRACE = ord('"'), ord("{")
+_QUOTE, _BRACE, _ZERO = ord('"'), ord("{"), ord("0")
 #: Longer text is converted in slices, because it can take four times its size as `str` and six times as JSON.
 SLICE_BYTES = 256 << 10
 #: A position in a JSON string that is not inside a character, an escape or a surrogate pair. Any `_CUT_BYTES` bytes
@@ -95,6 +95,9 @@ def _from_long_text(stored: bytes) -> bytes:
 
 def whole_number(value: bytes) -> int | None:
     """Parses a 64-bit integer by Redis's rules. Returns None if the bytes are not such an integer."""
+    # This check covers most numbers, and is much faster than the pattern.
+    if len(value) < 19 and value.isdigit():
+        return int(value) if value[0] != _ZERO or len(value) == 1 else None
     if _NUMBER.fullmatch(value):
         number = int(value)
         if NUMBER_MIN <= number <= NUMBER_MAX:

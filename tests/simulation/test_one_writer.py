@@ -11,7 +11,8 @@ from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.redis import staging
 from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Command
-from mufakat_server.services.redis.writes import effects, long_write
+from mufakat_server.services.redis.writes import effects, long_write, writer
+from mufakat_server.services.redis.writes.unapplied import Origin
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
@@ -326,3 +327,27 @@ def test_a_large_commit_publishes_before_a_command_that_has_seen_it_and_counts_a
 
     assert world.run(run()) == [b"first", b"second"]
     assert origin.context.metrics.served.cache_writes == len(KEYS)
+
+
+def test_followers_apply_a_heavy_batch_without_waiting_for_the_next_message(world, monkeypatch):
+    monkeypatch.setattr(writer, "HEAVY_STEPS", 500)
+    leader, *followers = roles(world)
+
+    async def delay_s(client, key):
+        await client("SADD", key, *range(20))
+        return (await timed(until(lambda: all(store_of(node).line(key) for node in followers))))[1]
+
+    async def run():
+        client = await connect(leader)
+        return [await delay_s(client, key) for key in KEYS[:10]]
+
+    assert max(world.run(run())) < 0.01
+
+
+@pytest.mark.parametrize(
+    ("batches", "newest", "ready", "is_due"),
+    [(0, 50, 0, False), (0, 50, 1, True), (1, 1, 1, True), (1, 25, 5, False), (1, 25, 24, True), (2, 1, 50, False)],
+)
+def test_a_small_batch_waits_for_a_larger_one_before_it(batches, newest, ready, is_due):
+    origin = Origin("node1", "boot", False, [None] * ready, batches=batches, newest_requests=newest)
+    assert origin.is_due == is_due
