@@ -103,6 +103,11 @@ class RaftCore(Server):
         if progress is not None:
             progress.want_commit(self.log.last_index, self.now_ms)
 
+    def announce_commit(self) -> None:
+        """Leader: tells all peers at once when the entries that are now in the log commit, though no client waits."""
+        for progress in self.progress.values():
+            progress.commit_wanted = max(progress.commit_wanted, self.log.last_index)
+
     def propose_advance(self, now_ms: int) -> Index:
         """Appends an entry that only advances cluster time, the group's replicated clock. Raises like `propose`."""
         self.now_ms = max(self.now_ms, now_ms)

@@ -266,7 +266,7 @@ class RedisConnection(Hits):
             self._turn_commands += 1
             if self._reply_bytes > WRITTEN_BYTES_MAX:
                 self._write()
-            arguments = self._next()
+            arguments = parsed.pop() if (parsed := self._requests.parsed) else self._next()
         if self._broken is not None and not session.is_ending:
             session.is_ending = True
             self._reply(session, self._broken)

@@ -67,7 +67,7 @@ class Requests:
         self._limits = limits
         self._bytes_max, _ = limits()
         #: Commands that the fast path has parsed, in reverse order.
-        self._parsed: list[list[bytes]] = []
+        self.parsed: list[list[bytes]] = []
         #: The unparsed input starts at `_at`, and continues in `chunks`.
         self._data = b""
         self._at = 0
@@ -93,7 +93,7 @@ class Requests:
     @property
     def has_input(self) -> bool:
         """True if the parser holds a partial command, or a command that `next` has not returned yet."""
-        return self._command is not None or bool(self.chunks or self._parsed) or self._at < len(self._data)
+        return self._command is not None or bool(self.chunks or self.parsed) or self._at < len(self._data)
 
     @property
     def unparsed_bytes(self) -> int:
@@ -134,8 +134,8 @@ class Requests:
     def next(self) -> list[bytes] | None:
         """Returns the next command, or `TOO_LARGE` (an empty list) for a discarded command. Returns None if no
         command is complete; call it again later if `chunks` remain. Raises `ProtocolError` for invalid input."""
-        if self._parsed:
-            return self._parsed.pop()
+        if self.parsed:
+            return self.parsed.pop()
         command = self._parse() if self._data else None
         while command is None and self.chunks:
             chunk = self.chunks.popleft()
@@ -169,7 +169,7 @@ class Requests:
             if count > 0:
                 self._bytes_max, free_arguments = self._limits()
                 if self._may_split and count < MANY_ARGUMENTS and self._split_commands(begin):
-                    return self._parsed.pop()
+                    return self.parsed.pop()
                 self._room = self._bytes_max - ARGUMENT_OVERHEAD_BYTES * max(0, count - free_arguments)
                 self._command, self._missing = [], count
         return self._parse_arguments(self._command)
@@ -188,7 +188,7 @@ class Requests:
         if used < len(lines):
             size -= sum(map(len, lines[used:])) + 2 * (len(lines) - used)
         found.reverse()
-        self._parsed, self.last_bytes = found, 0
+        self.parsed, self.last_bytes = found, 0
         self._at, self._may_split = begin + size, 2 * size > len(data)
         if self._at == len(self._data):
             self._data, self._at = b"", 0

@@ -73,7 +73,6 @@ class Core:
     """A fake Raft core, which is also its own log and leases. The first node leads for ever."""
 
     opening_index = term_start_index = 0
-    progress = ()
     transfer, snapshot = SimpleNamespace(to=""), SimpleNamespace(index=0)
     timeouts = SimpleNamespace(factor=1, awake_ms=lambda since_ms, now_ms: 0)
 
@@ -88,6 +87,9 @@ class Core:
     @property
     def released_index(self) -> int:
         return self._shared.index if self._shared.way is None or self._shared.way.is_set() else 0
+
+    def announce_commit(self) -> None:
+        """All nodes apply each entry together."""
 
     def term_at(self, index: int) -> int:
         return self.state.term

@@ -185,8 +185,7 @@ class Writer:
                 raise
             self._unapplied.add(Appended(index, origin, batch), edits)
             if staged.steps > HEAVY_STEPS:
-                for follower in self._node.core.progress:
-                    self._node.core.hurry_commit(follower)
+                self._node.core.announce_commit()
             origin.singles = max(0, origin.singles - 1)
         if origin.is_due:
             self._node.wake()
