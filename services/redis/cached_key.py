@@ -10,7 +10,7 @@ from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.redis.staged_change import RowNotRead
 from mufakat_server.services.redis.staging import StagedChanges
 
-#: Maximum work of such a read. A connection runs many of them before it yields to the event loop.
+#: Maximum work of such a read. It cannot pause, so a longer read starts again in a task.
 HIT_STEPS_MAX = 2_000
 
 

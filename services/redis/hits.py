@@ -18,8 +18,10 @@ from mufakat_server.services.redis.views import Views
 
 #: A longer key is read in a task, which checks its length before it converts the key to a name.
 KEY_BYTES_MAX = 16 << 10
-#: Most reads repeat. So up to this many of at most this size are kept in parsed form.
+#: Most reads repeat. These limit the number and the encoded size of the reads that are kept in parsed form.
 KNOWN_READS_MAX, KNOWN_READ_BYTES_MAX = 16_384, 200
+#: This much work of a hit counts as a further command, so that a pipeline of costly hits yields sooner.
+STEPS_PER_COMMAND = 100
 
 
 class Read(Struct, frozen=True, gc=False):
@@ -61,6 +63,7 @@ class Hits(Flow):
     """The local hits of `services.redis.connection.RedisConnection`. They require `Session.can_read_directly`."""
 
     usage: Usage
+    _turn_commands: int
 
     def _prepare_hits(self, session: Session) -> None:
         self._call, context = session.call, session.call.context
@@ -100,6 +103,7 @@ class Hits(Flow):
             return None
         if len(encoded) >= PIECE_BYTES:
             return None
+        self._turn_commands += self._view.work_steps // STEPS_PER_COMMAND
         self._counts.done(read.command.name).observe(perf_counter() - began)
         return encoded
 

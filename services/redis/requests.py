@@ -175,7 +175,7 @@ class Requests:
         return self._parse_arguments(self._command)
 
     def _split_commands(self, begin: int) -> bool:
-        """Fast path: moves complete commands, starting at `begin`, to `_parsed`. Returns True if it found any."""
+        """Fast path: moves complete commands, starting at `begin`, to `parsed`. Returns True if it found any."""
         data = self._data[begin : begin + SPLIT_BYTES_MAX]
         lines = data.split(b"\r\n")
         size = len(data) - len(lines.pop())

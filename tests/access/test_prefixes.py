@@ -231,3 +231,13 @@ def test_config_show_lists_the_tokens_without_their_secrets(cluster):
 async def test_greeting_of_the_stream_names_the_prefixes(site):
     assert (await site.socket(LIMITED)).greeting["prefixes"] == [OWN, SECOND]
     assert (await site.socket(CLIENT)).greeting["prefixes"] is None
+
+
+async def test_a_cached_collection_of_another_team_cannot_be_read(site):
+    full, limited = await site.redis(CLIENT), await site.redis(LIMITED)
+    await full.together(("HSET", f"{OTHER}cached", "f", "v"), ("RPUSH", f"{OWN}cached", "cached"))
+
+    for read in (("HVALS", f"{OTHER}cached"), ("SORT_RO", f"{OWN}cached", "ALPHA", "GET", f"{OTHER}*->f")):
+        assert await full(*read) == [b"v"]
+        for reply in (await limited(*read), *await limited.together(read, read)):
+            assert reply.startswith("NOPERM")

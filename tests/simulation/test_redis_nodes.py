@@ -166,3 +166,20 @@ def test_redis_clients_wait_while_a_node_has_too_many_pending_requests(is_starti
             world.until(lambda: REDIS_PORT in follower.host.listening, 10, "the node listens")
 
         assert world.run(run(follower, [("GET", key) for key in keys])) == [b"v"] * len(keys)
+
+
+def test_a_cached_collection_is_not_served_after_its_expiry_or_the_end_of_the_lease(world):
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+
+    async def run():
+        writer, reader = await connect(leader), await connect(follower)
+        await reader.together(("SADD", "short", "a"), ("PEXPIRE", "short", 100), ("SADD", "k", "a"))
+        assert [await reader("SCARD", key) for key in ("short", "k")] == [1, 1]
+        await asyncio.sleep(0.1)
+        assert await reader("SCARD", "short") == 0
+        world.isolate(follower.name)
+        await writer("SADD", "k", "b")
+        return await reader("SCARD", "k")
+
+    assert world.run(run()).startswith("LOADING")

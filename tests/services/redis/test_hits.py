@@ -1,5 +1,7 @@
 """Tests the reads of one locally cached key, which get their reply without a task."""
 
+import asyncio
+
 import pytest
 
 from mufakat_server.services.redis import hits
@@ -85,3 +87,15 @@ def test_only_exactly_one_command_is_parsed_as_a_single_command():
     assert parse(whole) == [b"HSET", b"k", b"", b"v"]
     others = [whole[:end] for end in range(len(whole))] + [whole + whole[:end] for end in range(1, len(whole) + 1)]
     assert not any(map(parse, [*others, said("GET", "a\r\nb"), b"PING\r\n", b"\r\n", b"*0\r\n"]))
+
+
+async def test_a_pipeline_of_costly_hits_lets_other_tasks_run(redis, client):
+    await client("RPUSH", "k", *range(300))
+    served, most = redis.cluster.hosts["node1"].metrics.served, 0
+    replies = asyncio.create_task(client.together(*[("LRANGE", "k", 0, 199)] * 200))
+    while not replies.done():
+        before = served.cache_reads
+        await asyncio.sleep(0)
+        most = max(most, served.cache_reads - before)
+    assert replies.result() == [[b"%d" % number for number in range(200)]] * 200
+    assert 0 < most < 25
