@@ -148,6 +148,7 @@ class Container:
         if count > AT_ONCE_MAX:
             count_elements(self.staged, count)
             return self.load(start, stop, is_reply=True)
+        self.staged.work_steps += PAGE_STEPS
         self.staged.spend_elements(count)
         keys, values = page = self.value.read(start, start + count)
         self.staged.spend_bytes(ELEMENT_BYTES * count + sum(map(len, keys + values)))

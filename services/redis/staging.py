@@ -45,6 +45,8 @@ from mufakat_server.services.redis.values import from_json, to_json
 
 #: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice, a key and a message.
 ELEMENT_STEPS, SPLICE_STEPS, KEY_STEPS, MESSAGE_STEPS = 5, 30, 60, 200
+#: The fixed cost of changing a collection, which copies a path of its tree.
+EDIT_STEPS = 160
 BYTES_PER_STEP = 32
 #: Maximum steps between two pauses. A command without a pause thus also fits into one log entry.
 SLICE_STEPS = 100_000
@@ -303,7 +305,8 @@ class StagedChanges(Savepoints):
         if stored is None:
             return None
         if isinstance(stored, Collection):
-            return self._draft(name, stored), self.ttl_ms(key), False
+            draft = self.changes[name].value if name in self.changes else None
+            return draft if isinstance(draft, Draft) else Draft(stored, name), self.ttl_ms(key), False
         is_pinned = self.context.parts[Coherence].machine.is_pinned(name)
         is_pinned |= self.will_be_pinned is not None and self.will_be_pinned(name)
         return stored, self.ttl_ms(key), is_pinned or (name in self.changes and self.changes[name].is_pinned)
@@ -351,7 +354,7 @@ class StagedChanges(Savepoints):
         The key keeps its expiry and tags, but is removed if no element remains. It counts as written even without
         any splice."""
         self._check_upgraded()
-        self.spend(KEY_STEPS + SPLICE_STEPS * len(splices))
+        self.spend(EDIT_STEPS + SPLICE_STEPS * len(splices))
         after, name = before.splice_all(splices), self.name(key)
         self.intent.has_collections = True
         self.intent.counts.setdefault(name, before.root.count)
@@ -364,7 +367,7 @@ class StagedChanges(Savepoints):
         else:
             draft, tags = Draft(before, name if before.root.count else None), self._tags(name)
         changed = draft.after(splices, after)
-        # The next call pauses if necessary.
+        # `_use` calls `spend`, which pauses if necessary.
         self.work_steps += (changed.size - draft.size) // BYTES_PER_STEP
         self._use(name)
         ttl_ms, is_claim = (KEEP_EXPIRY, False) if earlier is None else (earlier.ttl_ms, earlier.is_claim)
@@ -428,13 +431,6 @@ class StagedChanges(Savepoints):
         if len(value) > self.limits.value_bytes:
             raise RedisError("ERR " + self.limits.exceeded("value_bytes", f"the value has {len(value)} bytes"))
         return to_json(value, self.limits.value_bytes)
-
-    def _draft(self, name: str, value: Collection) -> Draft:
-        """Returns the draft for `value`, which is the key's current collection or empty."""
-        change = self.changes.get(name)
-        if change is not None and isinstance(change.value, Draft):
-            return change.value
-        return Draft(value, name if value.root.count else None)
 
     def _tags(self, name: str) -> tuple[str, ...]:
         before = self.changes.get(name)

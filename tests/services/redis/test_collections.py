@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.staging import SLICE_STEPS, StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
 from mufakat_server.services.replicated.limits import SetLimits
@@ -67,6 +68,16 @@ async def test_a_zadd_of_500_new_members_needs_no_long_run(redis):
 
         assert COMMANDS[b"ZADD"].on_staged(staged, [b"ZADD", b"k", *words]) == 500
         assert staged.work_steps < SLICE_STEPS
+
+
+@pytest.mark.parametrize(("command", "count"), [(b"LPUSH k a", 600), (b"XADD x * f v", 500), (b"LINDEX k 0", 2000)])
+async def test_small_commands_that_take_over_10_ms_in_total_need_a_long_run(redis, command, count):
+    staged = StagedChanges(redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get)
+    commands = [each.split() for each in (b"LPUSH k a", *[command] * count)]
+
+    with pytest.raises(NeedsLongRun):
+        for words in commands:
+            COMMANDS[words[0]].on_staged(staged, words)
 
 
 async def test_a_command_runs_again_if_another_node_has_changed_the_collection(client, other):
