@@ -84,12 +84,12 @@ CEILINGS = {
     "cache miss": 388,
     "SET": 639,
     "each further SET": 39,
-    "HSET": 709,
-    "each further HSET": 63,
-    "ZADD": 761,
-    "each further ZADD": 115,
-    "HGET": 120,
-    BULLMQ_JOB: 3106,
+    "HSET": 707,
+    "each further HSET": 59,
+    "ZADD": 737,
+    "each further ZADD": 89,
+    "HGET": 30,
+    BULLMQ_JOB: 3043,
 }
 
 
