@@ -46,9 +46,9 @@ class Histogram:
         self.counts = [0] * (len(self._bounds) + 1)
         self.sum = 0.0
 
-    def observe(self, value: float, count: int = 1) -> None:
-        self.counts[bisect_left(self._bounds, value)] += count
-        self.sum += value * count
+    def observe(self, value: float) -> None:
+        self.counts[bisect_left(self._bounds, value)] += 1
+        self.sum += value
 
     def set_to_sum(self, parts: Collection["Histogram"]) -> None:
         """Replaces all observations with those of `parts`, which must not be empty."""
