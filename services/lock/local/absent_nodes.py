@@ -24,15 +24,19 @@ RETRY_S = 0.5
 async def drop_absent_waiters(context: NodeContext, node: RaftNode) -> None:
     """Removes waiting requests: first from this node's earlier boots, then from absent nodes. Runs forever."""
 
-    def has_waiters() -> bool:
-        return node.leads and bool(node.machine.inner.boots)
+    def has_late_waiters() -> bool:
+        """A request of an earlier boot can be delayed in the network, and reach the leader after the removal."""
+        return any(name == context.node_id and boot != context.boot for name, boot in node.machine.inner.boots)
 
-    await _drop_own(node, DropWaiters(context.node_id, context.boot))
+    drop_earlier_boots = DropWaiters(context.node_id, context.boot)
+    await _drop_own(node, drop_earlier_boots)
     while True:
-        if has_waiters():
+        if node.leads and node.machine.inner.boots:
             await asyncio.sleep(LOOK_S)
         else:
-            await node.pulse.wait_until(has_waiters)
+            await node.pulse.wait_until(lambda: node.machine.inner.boots and (node.leads or has_late_waiters()))
+        if has_late_waiters():
+            await _drop_own(node, drop_earlier_boots)
         for absent in absent_nodes(node, context.settings.waiter_gone_ms):
             # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):

@@ -158,9 +158,9 @@ BUGS = (
     ),
     Bug(
         "earlier_boots_stay_in_line",
-        "services.lock.local.absent_nodes:drop_absent_waiters",
-        "    await _drop_own(node, DropWaiters(context.node_id, context.boot))\n",
-        "",
+        "services.lock.local.absent_nodes:_drop_own",
+        "return await _drop(node, command)",
+        "return None",
         group="lock",
         symptom="a lock is granted to a client whose node has been started anew",
     ),
