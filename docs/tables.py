@@ -283,7 +283,8 @@ def _shown(number: int, units: dict[str, int]) -> str:
 _REDIS_FAMILIES = {
     "Strings": ("strings",), "Bitmaps": ("bitmaps",), "Hashes": ("hashes",), "Lists": ("lists",), "Sets": ("sets",),
     "Sorted sets": ("sorted",), "Streams": ("stream",), "Keys": ("key", "sorting"), "Publish/subscribe": ("pubsub",),
-    "Transactions, scripts": ("transactions", "scripts"), "Connection, server": ("connections", "discovery"),
+    "Transactions, scripts": ("transactions", "scripts"),
+    "Connection, server": ("connections", "discovery", "clients", "command_info", "configuration", "info"),
 }  # fmt: skip
 
 

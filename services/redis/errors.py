@@ -93,3 +93,8 @@ def check_subcommand(arguments: list[bytes], arities: Mapping[bytes, int]) -> No
         raise unknown_subcommand(arguments)
     if len(arguments) < -arity if arity < 0 else len(arguments) != arity:
         raise wrong_arguments(b"%b|%b" % (arguments[0], subcommand))
+
+
+def help_of(name: str, subcommands: Mapping[bytes, int]) -> list[str]:
+    """Returns the reply to the `HELP` subcommand: a list of all subcommands."""
+    return [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", *map(bytes.decode, subcommands)]

@@ -59,3 +59,13 @@ def role(session: Session, arguments: Arguments) -> Any:
     if master is None:
         return [b"slave", b"", 0, b"connect", offset]
     return [b"slave", master.host.encode(), master.port, b"connected", offset]
+
+
+def mode_of(session: Session) -> str:
+    """Returns `redis_mode` for `INFO`."""
+    return "standalone"
+
+
+def replication_of(session: Session) -> dict[str, Any]:
+    """Returns the section `Replication` of `INFO`."""
+    return {"role": "master" if session.call.context.parts[Sentinel].serves() else "slave", "connected_slaves": 0}
