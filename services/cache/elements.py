@@ -20,7 +20,7 @@ _CHARACTER_BYTES_MAX = 4
 
 
 def elements_of(collection: Collection, version: int, query: ElementsQuery) -> Elements:
-    collection = _with_sorted_keys(collection)
+    collection = _with_sorted_keys(layouts.without_expiries(collection))
     positions = range(*layouts.span_of(collection))
     order = positions[::-1] if query.reverse else positions
     asked = None if query.cursor is None else parse_cursor(query.cursor)

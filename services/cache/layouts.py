@@ -7,12 +7,15 @@ In the table, a quoted letter is a literal first byte of the key, and brackets m
     kind        sorted  key of an element         value
     small hash  no      field                     value
     hash        yes     checksum, field           value
+    timed hash  yes     checksum, field           value
+                        END, "d", deadline, field
+                        END, "f", field           deadline
     set         yes     checksum, member
     list        no                                element
     bitmap      no                                256 bytes; the last element may be shorter
     zset        yes     "m", checksum, member     score
                         "s", score, member
-    stream      yes     "c", group, consumer      [time of its last command]
+    stream      yes     "c", group, consumer      [time of its last command, time of its last delivery or -1]
                         "g", group                [last delivered id, number of read entries or nil]
                         "o", group, consumer, id
                         "p", group, id            [consumer, time of delivery, number of deliveries]
@@ -23,6 +26,10 @@ In a stream, "x" is an entry and "p" a pending (unacknowledged) entry. "o" index
 The parts of a key are concatenated. A group or consumer name has a 4-byte length prefix, unless it is the last part.
 A checksum is the CRC-32 of the field or member (4 bytes). Scans use it as a cursor, which stays valid while the
 collection changes. Scores (8 bytes) and ids (16 bytes) are encoded to sort numerically.
+
+Log version 9 added the timed hash, whose fields can expire, and the second time of a consumer. A deadline is a Unix
+time in milliseconds (8 bytes). END is the highest checksum, so a timed hash stores a field with that checksum under
+the next lower one. All other fields are stored as in a hash, so the first expiry does not rewrite them.
 """
 
 import struct
@@ -32,18 +39,26 @@ from typing import Any
 from zlib import crc32
 
 from mufakat_server.common.json import encode
-from mufakat_server.common.wire import known_unpacker
+from mufakat_server.common.wire import known_unpacker, pack_known
 from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
 
-SMALL_HASH, HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
-    "small hash", "hash", "set", "list", "bitmap", "zset", "stream",
+SMALL_HASH, HASH, TIMED_HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
+    "small hash", "hash", "timed hash", "set", "list", "bitmap", "zset", "stream",
 )  # fmt: skip
 #: Kind -> the type name that Redis reports, where the two names differ.
-_TYPES = {SMALL_HASH: "hash", BITMAP: "string"}
+_TYPES = {SMALL_HASH: "hash", TIMED_HASH: "hash", BITMAP: "string"}
+#: The log version from which a timed hash, and the time of a consumer's last delivery, may be stored.
+TIMES_SINCE = 9
 
 CHECKSUM_BYTES, SCORE_BYTES, ID_BYTES, BITMAP_PAGE_BYTES = 4, 8, 16, 256
 BY_MEMBER, BY_SCORE = b"m", b"s"
 CONSUMER, GROUP, OWNED, PENDING, ENTRY, STREAM_STATE = b"c", b"g", b"o", b"p", b"x", b"z"
+FIELDS_END = b"\xff" * CHECKSUM_BYTES
+BY_DEADLINE, BY_FIELD, DEADLINE_BYTES = FIELDS_END + b"d", FIELDS_END + b"f", 8
+#: The highest deadline that Redis accepts.
+DEADLINE_MS_MAX = (1 << 46) - 1
+#: The time of the last delivery to a consumer that has had none.
+NEVER_ACTIVE = -1
 
 #: Limits for a collection that is shown as JSON: the number of elements, and the approximate size in bytes.
 SHOWN_MAX, SHOWN_BYTES_MAX = 1000, 256 << 10
@@ -56,6 +71,7 @@ _ALL_BITS = (1 << 64) - 1
 _INVERTED = bytes(range(255, -1, -1))
 
 unpack_fields = known_unpacker(list[bytes])
+_unpack_times = known_unpacker(list[int])
 
 
 def type_of(value: bytes | Collection) -> str:
@@ -65,6 +81,48 @@ def type_of(value: bytes | Collection) -> str:
 
 def hashed(member: bytes) -> bytes:
     return crc32(member).to_bytes(CHECKSUM_BYTES) + member
+
+
+def timed_key(field: bytes) -> bytes:
+    """Works like `hashed`, for a field of a timed hash."""
+    return min(crc32(field), 0xFFFF_FFFE).to_bytes(CHECKSUM_BYTES) + field
+
+
+def expiry_elements(field: bytes, deadline_ms: int) -> dict[bytes, bytes]:
+    """Returns the two elements that a timed hash has for a field with an expiry, besides the field itself."""
+    deadline = deadline_ms.to_bytes(DEADLINE_BYTES)
+    return {BY_DEADLINE + deadline + field: b"", BY_FIELD + field: deadline}
+
+
+def deadline_ms_of(value: Collection, field: bytes) -> int | None:
+    """Returns the deadline of a field of any kind of hash, or None if it has no expiry."""
+    deadline = value.find(BY_FIELD + field)[1] if value.kind == TIMED_HASH else None
+    return None if deadline is None else int.from_bytes(deadline)
+
+
+def first_deadline_ms(value: Collection) -> int | None:
+    """Returns the earliest deadline of a timed hash, or None if no field has an expiry."""
+    start = value.find(FIELDS_END)[0]
+    if start == value.count:
+        return None
+    return int.from_bytes(value.read(start, start + 1)[0][0][len(BY_DEADLINE) : len(BY_DEADLINE) + DEADLINE_BYTES])
+
+
+def without_expiries(value: Collection) -> Collection:
+    """Returns the fields of a timed hash as a hash, for listing them. Returns other kinds unchanged."""
+    if value.kind != TIMED_HASH:
+        return value
+    return Collection(HASH, value.root).splice(value.find(FIELDS_END)[0], value.count, [], [])
+
+
+def pack_consumer(seen_ms: int, active_ms: int, log_version: int) -> bytes:
+    return pack_known((seen_ms, active_ms) if log_version >= TIMES_SINCE else (seen_ms,))
+
+
+def unpack_consumer(packed: bytes) -> tuple[int, int]:
+    """Returns the times of a consumer's last command and last delivery. An older record has one time for both."""
+    times = _unpack_times(packed)
+    return times[0], times[-1]
 
 
 def score_bytes(score: float) -> bytes:
@@ -93,6 +151,7 @@ def json_of(value: bytes | Collection, share: int = 1) -> bytes:
         if value.size > whole_bytes_max:
             return encode({"$type": BITMAP, "length": value.size, "items": []})
         return encode(_bytes(b"".join(value.read(0, value.count)[1])))
+    value = without_expiries(value)
     start, stop = span_of(value)
     page = _first(value, start, min(stop, start + SHOWN_MAX // share), SHOWN_BYTES_MAX // share, whole_bytes_max)
     return encode({"$type": type_of(value), "length": stop - start, "items": _items(value.kind, *page)})
@@ -102,6 +161,8 @@ def span_of(value: Collection) -> tuple[int, int]:
     """Returns the positions `(start, stop)` of the elements that a user sees, without indexes and metadata."""
     if value.kind == STREAM:
         return value.find(ENTRY)[0], value.count - 1
+    if value.kind == TIMED_HASH:
+        return 0, value.find(FIELDS_END)[0]
     return value.count // 2 if value.kind == SORTED_SET else 0, value.count
 
 

@@ -15,7 +15,8 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH, TIMES_SINCE
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, SupersededLine
 from mufakat_server.services.cache.replicated.collection import Collection, Splice
@@ -52,6 +53,8 @@ BYTES_PER_STEP = 32
 SLICE_STEPS = 100_000
 #: The version that is reported for a key that this batch has already changed. No stored row has this version.
 CHANGED = -1
+
+_ALSO_HASHES = ((HASH, SMALL_HASH), (TIMED_HASH, SMALL_HASH))
 
 
 class ScriptRunner(Protocol):
@@ -155,6 +158,15 @@ class StagedChanges(Savepoints):
     @property
     def key_prefixes(self) -> tuple[bytes, ...]:
         return (b"",) if self.call is None else self.call.key_prefixes
+
+    @property
+    def log_version(self) -> int:
+        return int(self.context.nodes[GROUP].machine.version)
+
+    def check_field_expiry(self) -> None:
+        """Raises `RedisError` if some node may be unable to read a timed hash."""
+        if self.log_version < TIMES_SINCE:
+            raise RedisError("ERR some cache nodes do not support this command yet; upgrade all of them first")
 
     @contextmanager
     def selecting(self, database: int) -> Iterator[None]:
@@ -279,7 +291,7 @@ class StagedChanges(Savepoints):
         stored = self.stored(key)
         if stored is None:
             return Collection(kind)
-        if isinstance(stored, bytes) or (stored.kind != kind and (stored.kind, kind) != (HASH, SMALL_HASH)):
+        if isinstance(stored, bytes) or (stored.kind != kind and (stored.kind, kind) not in _ALSO_HASHES):
             raise wrong_type()
         return stored
 
