@@ -12,7 +12,7 @@ cut would leave a valid token without its prefix limits.
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import AnyStr, TypeVar
@@ -53,10 +53,15 @@ class Token:
 
 
 class Tokens:
-    """Finds a token by its secret. Secrets are compared by digest, so timing reveals nothing about them."""
+    """The valid tokens of a node. Secrets are compared by digest, so timing reveals nothing about them."""
 
     def __init__(self, tokens: Iterable[Token]) -> None:
         self._by_digest = {_digest(token.secret): token for token in tokens}
+        #: False if authentication is off. This never changes while the node runs.
+        self.are_required = bool(self._by_digest)
+
+    def __iter__(self) -> Iterator[Token]:
+        return iter(self._by_digest.values())
 
     def find(self, secret: str) -> Token | None:
         return self._by_digest.get(_digest(secret))

@@ -31,7 +31,8 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
     """
     settings = context.settings
     table = restricted(table, settings.auth_tokens)
-    guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), self_checking=sqs.ROUTES)
+    public = (*pages.PAGES, pages.FILES, openapi.PATH)
+    guard = Guard(settings, context.tokens, table, pages=public, self_checking=sqs.ROUTES)
     middleware = request_middleware(
         context.metrics,
         guard=guard,

@@ -62,12 +62,13 @@ class Guard:
     """
 
     def __init__(
-        self, settings: Settings, table: Table, pages: Collection[str] = (), self_checking: Collection[str] = ()
-    ) -> None:
+        self, settings: Settings, tokens: Tokens, table: Table, pages: Collection[str] = (),
+        self_checking: Collection[str] = (),
+    ) -> None:  # fmt: skip
         self._table = table
         self._pages = frozenset(pages)
         self._self_checking = frozenset(self_checking)
-        self._tokens = Tokens(settings.auth_tokens) if settings.auth_tokens else None
+        self._tokens = tokens
         self._names = frozenset(
             name.lower()
             for name in (
@@ -90,7 +91,7 @@ class Guard:
 
     def _check_request(self, request: web.Request) -> None:
         operation = self._operation_of(request)
-        token = None if self._tokens is None else token_of(request.headers, self._tokens)
+        token = token_of(request.headers, self._tokens) if self._tokens.are_required else None
         if token is not None:
             usage_of(request.protocol).user = token.name
         try:
@@ -105,7 +106,7 @@ class Guard:
         self._check_names(headers)
         if headers.get(_SEC_FETCH_SITE) == "cross-site":
             raise _foreign_page()
-        if self._tokens is not None and needed != "public":
+        if self._tokens.are_required and needed != "public":
             token = token_of(headers, self._tokens)
             if token is None:
                 error = refused("unauthenticated")

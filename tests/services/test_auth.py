@@ -6,6 +6,7 @@ from aiohttp import web
 from mufakat_server.common.config import load_settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.middleware import request_middleware
+from mufakat_server.common.tokens import Tokens
 from mufakat_server.common.web import json_response
 from mufakat_server.services.api.errors import from_raft, refused
 from mufakat_server.services.http.guard import Guard
@@ -25,7 +26,7 @@ def make_app(**overrides) -> web.Application:
     settings = load_settings({}, {"cluster": CLUSTER, "cluster_secret": "sixteen letters!", **overrides})
     middleware = request_middleware(
         Metrics(),
-        guard=Guard(settings, OPERATIONS),
+        guard=Guard(settings, Tokens(settings.auth_tokens), OPERATIONS),
         translate=from_raft,
         unknown_path=lambda _: refused("no_such_route"),
     )
