@@ -17,12 +17,13 @@ from mufakat_server.services.api.operation import Right
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.errors import from_api, text_of
+from mufakat_server.services.redis.redaction import without_tokens
 from mufakat_server.services.replicated.envelope import Command
 from mufakat_server.services.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.replicated.versions import newest, since
 
 #: The audit log records this many words of a command. A valid administrative command has no more.
-AUDITED_WORDS_MAX = 4
+AUDITED_WORDS_MAX = 16
 #: While the node has too many pending requests, a command tries again at this interval.
 OVERLOADED_POLL_S = 0.02
 
@@ -71,7 +72,7 @@ class RedisCall(Call):
             raise from_api(out_of_bounds(self.token, what))
 
     def audit_entry(self, arguments: list[bytes], result: str = "ok", database: int | None = None) -> AuditEntry:
-        name, *words = map(text_of, arguments[:AUDITED_WORDS_MAX])
+        name, *words = map(text_of, without_tokens(arguments[:AUDITED_WORDS_MAX], self.context.tokens))
         request = None if database is None else {"database": database, "arguments": words}
         return AuditEntry(self.token, self.asked_from, self.protocol, name.upper(), request, result)
 

@@ -15,23 +15,22 @@ from functools import partial
 from time import perf_counter
 from typing import Any, cast
 
-from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.runtime import settle
 from mufakat_server.common.usage import Usage
-from mufakat_server.services.api.errors import from_raft, refused
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.redis.answering import Answering, ClientCommand
 from mufakat_server.services.redis.budget import FREE_BYTES, MemoryBudget
 from mufakat_server.services.redis.channels import Channels
-from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.finishing import Finisher
 from mufakat_server.services.redis.flow import command_limits
-from mufakat_server.services.redis.hits import Hits, known_reads, read_of, remember
+from mufakat_server.services.redis.hits import known_reads, read_of, remember
 from mufakat_server.services.redis.output import HELD_BYTES_MAX
 from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import SINGLE_BYTES_MAX, ProtocolError, Requests
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, metric_name_of
+from mufakat_server.services.redis.table import COMMANDS, Arguments
 
 #: Maximum number of reply bytes that are buffered before they are written.
 WRITTEN_BYTES_MAX = 64 * 1024
@@ -47,10 +46,7 @@ TASK_NAME = "serve a client of Redis"
 log = SparseLog(get_logger("services.redis"))
 
 
-ClientCommand = tuple[Command, Arguments]
-
-
-class RedisConnection(Hits):
+class RedisConnection(Answering):
     """The asyncio protocol of one Redis client connection.
 
     Args:
@@ -173,6 +169,7 @@ class RedisConnection(Hits):
     def on_blocked(self) -> None:
         """Keeps reading during a blocking command, so that `BLPOP` pops nothing for a client that has left."""
         assert self.transport is not None and self.session is not None
+        self._blocked_s = perf_counter()
         if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
             self._end_wait()
         elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
@@ -415,56 +412,3 @@ class RedisConnection(Hits):
         finally:
             self.task = None
         self._end(session, transport)
-
-    async def _answer(self, session: Session, arguments: Arguments) -> None:
-        began = perf_counter()
-        try:
-            reply = await self._answer_within_budget(session, arguments)
-        except Exception as error:
-            self._reply_error(session, metric_name_of(arguments), error, perf_counter() - began)
-        else:
-            self._counts.replied(metric_name_of(arguments), reply, perf_counter() - began)
-            self._reply(session, reply)
-
-    def _reply_all(
-        self, session: Session, batch: list[ClientCommand], outcomes: list[Any], began: float
-    ) -> list[ClientCommand]:
-        """Buffers a reply for each outcome (result or exception). Returns the commands that must still run."""
-        seconds = perf_counter() - began
-        for position, outcome in enumerate(outcomes):
-            command = batch[position][0]
-            if isinstance(outcome, Exception):
-                self._reply_error(session, command.name, outcome, seconds)
-                if session.is_ending:
-                    break
-            else:
-                self._counts.done(command.name).observe(seconds)
-                self._reply(session, outcome)
-        return [] if session.is_ending else batch[len(outcomes) :]
-
-    def _reply_error(self, session: Session, name: str, error: Exception, seconds: float) -> None:
-        """Buffers the error reply to a command.
-
-        If the outcome is unknown, closes the connection instead, because Redis clients assume that a command with
-        an error reply had no effect. A blocking command that `_end_wait` has cancelled gets no reply either.
-        """
-        rejection = error if isinstance(error, ApiError | RedisError) else from_raft(error)
-        if rejection is None:
-            log.error("a command failed", repr(type(error)), command=name, exc_info=error)
-            rejection = refused("internal")
-        self._counts.rejected(name, rejection, seconds)
-        if isinstance(rejection, RedisError):
-            self._reply(session, rejection)
-        elif rejection.reason in ("outcome_unknown", "cancelled"):
-            session.is_ending = True
-        else:
-            self._reply(session, from_api(rejection))
-
-    def _reply(self, session: Session, reply: Any) -> None:
-        size = self._buffer(reply, session.protocol)
-        self._reserved_bytes = 0
-        if self._backlog:
-            self._check_overdraft(session)
-        self._turn_commands += 1
-        self._turn_bytes += size
-        self.usage.requests += 1

@@ -8,6 +8,7 @@ from mufakat_server.common.usage import Usage
 from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine
+from mufakat_server.services.node.slow_commands import SlowCommands
 from mufakat_server.services.redis.counting import CommandCounts
 from mufakat_server.services.redis.flow import Flow
 from mufakat_server.services.redis.replies import PIECE_BYTES, encode, encode_in_pieces, encode_short
@@ -74,9 +75,14 @@ class Hits(Flow):
         self._served = context.metrics.served
         self._counts: CommandCounts = context.parts[CommandCounts]
         self._get_buckets = self._counts.done("get").counts
+        self._slow: SlowCommands = context.parts[SlowCommands]
+        self._monitors = session.monitors
 
     def _hit_reply(self, read: Read, protocol: int) -> bytes | None:
         """Returns the encoded reply. Returns None unless the read is a local hit with a short reply."""
+        if self._monitors or self._slow.includes_hits:
+            # The command then runs in a task, which shows it and measures its duration.
+            return None
         if self._call.is_limited and not read.words[1].startswith(self._call.key_prefixes):
             return None
         held = self._hit(read.name)

@@ -16,6 +16,7 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.node.slow_commands import SlowCommands
 from mufakat_server.services.redis.budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.channels import SWITCHED, Channels
@@ -23,6 +24,7 @@ from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.connection import RedisConnection
 from mufakat_server.services.redis.counting import CommandCounts
 from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.monitors import Monitors
 from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
@@ -79,6 +81,8 @@ class RedisListener:
         context.parts[Watches] = Watches(context.nodes[GROUP])
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[CommandCounts] = CommandCounts(context.metrics)
+        context.parts[SlowCommands] = SlowCommands()
+        self._monitors = Monitors()
         pauses = context.parts[Pauses] = Pauses()
         context.nodes[GROUP].pulse.listeners.append(pauses.tick)
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
@@ -176,9 +180,10 @@ class RedisListener:
         session = Session(
             RedisCall(self.context, address),
             next(self._ids),
-            has_tokens=bool(self.context.settings.auth_tokens),
+            has_tokens=self.context.tokens.are_required,
             connection=connection,
             reached=transport.get_extra_info("sockname")[:2],
+            monitors=self._monitors,
         )
         # A client that connects during `hand_over` gets no reply, and is disconnected with the others.
         session.is_ending = self._is_leaving
@@ -189,6 +194,7 @@ class RedisListener:
         if connection.session is not None:
             del self._sessions[connection.session]
             self._channels.on_closed(connection.session)
+            self._monitors.pop(connection, None)
             forget(connection.session)
             connection.session.end_transaction()
         address = self._open.pop(connection)

@@ -1,7 +1,8 @@
 """Holds the state of one Redis client, checks its permissions and dispatches its commands."""
 
 from asyncio import Future
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import isawaitable
@@ -12,11 +13,14 @@ from mufakat_server.common.parsers import Address
 from mufakat_server.common.tokens import Token
 from mufakat_server.common.usage import Usage
 from mufakat_server.services.cache.request_limits import limits_of
+from mufakat_server.services.node.slow_commands import SlowCommand, SlowCommands
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.local_reads import LocalReads
+from mufakat_server.services.redis.monitors import Monitors
 from mufakat_server.services.redis.names import name_of
 from mufakat_server.services.redis.output import Unsent
 from mufakat_server.services.redis.queued import QueuedSize
+from mufakat_server.services.redis.redaction import shortened
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staged_change import RowNotRead
 from mufakat_server.services.redis.staging import StagedChanges
@@ -35,6 +39,10 @@ READ_KEYS_MAX = 10_000
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
 )
+#: The slow log truncates a command to these sizes, as in Redis.
+SLOW_WORDS_MAX, SLOW_WORD_BYTES_MAX = 32, 128
+#: Monitors get at most this many commands of a transaction, because showing more would block the node.
+SHOWN_COMMANDS_MAX = 1_000
 _WORDS = itemgetter(1)
 
 
@@ -75,6 +83,7 @@ class Session:
     connection: ClientConnection
     #: The address at which the client has reached this node.
     reached: Address
+    monitors: Monitors
     #: RESP version: 2 or 3.
     protocol: int = 2
     database: int = 0
@@ -99,6 +108,10 @@ class Session:
     def is_subscribed(self) -> bool:
         """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
         return self.protocol == 2 and bool(self.subscriptions)
+
+    @property
+    def is_authenticated(self) -> bool:
+        return not self.has_tokens or self.call.token is not None
 
     @property
     def can_read_directly(self) -> bool:
@@ -139,6 +152,10 @@ class Session:
         except RedisError:
             self.is_aborted = self.queue is not None
             raise
+        if self.monitors:
+            if command.name == "exec" and self.queue and not self.is_aborted:
+                self.show(self.queue)
+            self.show([(command, arguments)])
         if command.on_session is not None:
             if command.is_audited:
                 with self.call.audit_entry(arguments, database=self.database).recording():
@@ -210,7 +227,32 @@ class Session:
             for key in command.keys_of(arguments):
                 self.call.check_key(key)
 
+    @contextmanager
+    def administering(self, arguments: Arguments, whole: str = "") -> Iterator[None]:
+        """Requires the role `admin` for the block, and records it in the audit log. If the command affects all
+        clients, `whole` names its object, and a token with prefixes is rejected."""
+        if self.has_tokens:
+            self.call.check_role("admin", arguments, is_audited=True)
+        with self.call.audit_entry(arguments, database=self.database).recording():
+            if whole:
+                self.call.check_unlimited(whole)
+            yield
+
+    def show(self, commands: list[tuple[Command, Arguments]]) -> None:
+        """Sends commands of this client to the monitors. Of a large transaction, sends only the beginning."""
+        for _, words in commands[:SHOWN_COMMANDS_MAX]:
+            self.monitors.show(self.call, self.connection.usage.address, self.database, words)
+
+    def log_slow(self, words: Arguments, seconds: float) -> None:
+        context = self.call.context
+        slow: SlowCommands = context.parts[SlowCommands]
+        shown = tuple(shortened(words, context.tokens, words_max=SLOW_WORDS_MAX, word_bytes_max=SLOW_WORD_BYTES_MAX))
+        time_s, address = context.environment.wall_ms() // 1000, self.connection.usage.address
+        slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, self.name, self.call.token))
+
     def use_token(self, token: Token | None) -> None:
+        """Changes the client's token. This ends `MONITOR`, which the new token may not permit."""
+        self.monitors.pop(self.connection, None)
         self.call.use_token(token)
         self.connection.usage.user = None if token is None else token.name
 

@@ -48,6 +48,10 @@ class RedisClient:
     async def connect(cls, port: int) -> "RedisClient":
         return cls(*await asyncio.open_connection("127.0.0.1", port, limit=1 << 24))
 
+    @property
+    def address(self) -> str:
+        return "{}:{}".format(*self.writer.get_extra_info("sockname"))
+
     async def __call__(self, *words: Any) -> Any:
         """Sends a command and returns its reply."""
         self.writer.write(said(*words))
