@@ -1,0 +1,36 @@
+"""Tests `CONFIG GET` and `CONFIG SET`."""
+
+import pytest
+
+from mufakat_server.services.cache.request_limits import limits_of
+
+
+async def test_the_request_limits_can_be_read_but_not_set(redis, client):
+    limits = limits_of(redis.cluster.hosts["node1"])
+
+    assert await client("CONFIG", "GET", "mufakat-*") == [
+        b"mufakat-key-bytes-max", b"%d" % limits.key_bytes,
+        b"mufakat-value-bytes-max", b"%d" % limits.value_bytes,
+        b"mufakat-command-bytes-max", b"%d" % limits.command_bytes,
+    ]  # fmt: skip
+    assert (await client("CONFIG", "SET", "mufakat-key-bytes-max", 5)).startswith("ERR Unknown option")
+
+
+async def test_parameters_of_encodings_are_accepted_but_not_reported(client):
+    assert await client("CONFIG", "SET", "LIST-max-ziplist-size", -2, "hash-max-listpack-value", "1kb") == "OK"
+    assert await client("CONFIG", "GET", "*list*") == []
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("set-max-intset-entries many", "'set-max-intset-entries') - argument couldn't be parsed into an integer"),
+        ("stream-node-max-bytes -1", "argument must be a memory value"),
+        ("maxmemory-policy allkeys-lru", "duplicate parameter"),
+        ("appendonly no", "Unknown option"),
+        ("list-compress-depth", "syntax error"),
+    ],
+)
+async def test_one_wrong_parameter_keeps_the_others_from_being_set(client, words, error):
+    assert error in await client("CONFIG", "SET", "maxmemory-policy", "noeviction", *words.split())
+    assert await client("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", b"volatile-first"]
