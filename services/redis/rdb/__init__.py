@@ -1,0 +1,1 @@
+"""Reads and writes Redis's serialization: RDB files, and the payloads of `DUMP` and `RESTORE`."""

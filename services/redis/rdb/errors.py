@@ -1,0 +1,25 @@
+"""Defines the errors of reading an RDB file or a `DUMP` payload."""
+
+
+class RdbError(ValueError):
+    """The input is damaged or truncated. `offset` counts the bytes before the place where that was noticed."""
+
+    def __init__(self, reason: str, offset: int) -> None:
+        super().__init__(reason, offset)
+        self.reason = reason
+        self.offset = offset
+
+    def __str__(self) -> str:
+        return f"{self.reason} (at byte {self.offset})"
+
+
+class WrongFooter(RdbError):
+    """A payload does not end with a valid version and its checksum."""
+
+
+class Unsupported(RdbError):
+    """The input may be intact, but has a value that Mufakat cannot store, such as that of a module."""
+
+
+class Skippable(Unsupported):
+    """The reader has passed the unsupported value, so the rest of a file can be read."""
