@@ -11,8 +11,11 @@ from itertools import compress
 from operator import attrgetter
 
 from mufakat_server.common.large_dict import PART_MASK, TextDict
+from mufakat_server.services.cache.layouts import TIMED_HASH
 from mufakat_server.services.cache.replicated.admission import Usage
 from mufakat_server.services.cache.replicated.chunked_dict import CHUNK_MAX, ChunkedDict
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.field_deadlines import FieldDeadlines
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.policies import CATEGORIES, PINNED, Policy
 
@@ -37,7 +40,7 @@ class _Order(ChunkedDict[Line]):
 class RecentLines:
     """All lines. A line is used when a log entry writes or reads it."""
 
-    __slots__ = ("_orders", "bytes", "length", "parts", "pinned", "usage")
+    __slots__ = ("_orders", "bytes", "field_deadlines", "length", "parts", "pinned", "usage")
 
     def __init__(self) -> None:
         #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
@@ -46,6 +49,7 @@ class RecentLines:
         self.pinned: dict[str, Line] = {}
         self._orders = [_Order() for _ in CATEGORIES]
         self.usage = Usage()
+        self.field_deadlines = FieldDeadlines()
         self.length = 0
         #: What all lines count against the limit `bytes_max`.
         self.bytes = 0
@@ -63,6 +67,8 @@ class RecentLines:
                 self.bytes += growth
             if category >= PINNED and line.version != before.version:
                 del self.pinned[key]
+            if type(before.value) is Collection and before.value.kind == TIMED_HASH:
+                self.field_deadlines.remove(key, before.value)
         else:
             if before is not None:
                 self.remove(before)
@@ -70,6 +76,8 @@ class RecentLines:
             self.bytes += self.usage.add(line)
             self.length += 1
         (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key] = line
+        if type(line.value) is Collection and line.value.kind == TIMED_HASH:
+            self.field_deadlines.add(key, line.value)
 
     def remove(self, line: Line) -> None:
         key, category = line.key, line.category
@@ -77,6 +85,8 @@ class RecentLines:
         self._orders[category].discard(line.touched, key)
         self.bytes += self.usage.add(line, -1)
         self.length -= 1
+        if type(line.value) is Collection and line.value.kind == TIMED_HASH:
+            self.field_deadlines.remove(key, line.value)
 
     def unpinned(self) -> Iterator[Line]:
         """Copies the references to the lines that are not pinned. The iterator yields them in LRU order."""
