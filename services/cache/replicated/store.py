@@ -101,7 +101,7 @@ class LineStore:
         self.limits.set(limits.items())
         self._limit = self.limits.in_force
         self._lines = self._lines_class()
-        self._pinned = self._lines.pinned
+        self._pinned, self.field_deadlines = self._lines.pinned, self._lines.field_deadlines
         self.policy, self.is_policy_set = DEFAULT_POLICY, False
         self._admission = Admission(self._lines.usage)
         #: The first log index of the write for which eviction is making room, or 0. Its lines are evicted last.
