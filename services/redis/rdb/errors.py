@@ -18,7 +18,11 @@ class WrongFooter(RdbError):
 
 
 class Unsupported(RdbError):
-    """The input may be intact, but has a value that Mufakat cannot store, such as that of a module."""
+    """The input may be intact, but has a value that Mufakat cannot store, such as that of a module. `reason`
+    names that value."""
+
+    def __str__(self) -> str:
+        return f"{self.reason} is not supported (at byte {self.offset})"
 
 
 class Skippable(Unsupported):

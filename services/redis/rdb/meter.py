@@ -26,5 +26,8 @@ class Meter:
     def allocate(self, count: int, size: int) -> None:
         """Announces that the input will be decoded to `count` more elements or `size` more bytes."""
 
+    def decompress(self, size: int) -> None:
+        """Works like `allocate`, for one string that is decompressed without a pause."""
+
 
 UNMETERED = Meter()

@@ -5,8 +5,8 @@ from io import SEEK_END
 from sys import maxsize
 from typing import BinaryIO
 
-import anycrc  # type: ignore[import-untyped]
-import lzf  # type: ignore[import-not-found]
+import anycrc  # type: ignore[import-untyped]  # compiled, without type stubs
+import lzf  # type: ignore[import-not-found]  # compiled, without type stubs
 
 from mufakat_server.services.redis.rdb.errors import RdbError
 from mufakat_server.services.redis.rdb.meter import UNMETERED, Meter
@@ -119,7 +119,7 @@ class Reader:
         compressed = self.take(compressed_size)
         if not 0 < size <= _LZF_RATIO_MAX * compressed_size or max(size, compressed_size) > _LZF_BYTES_MAX:
             raise self.error("a compressed string has an impossible size")
-        self.meter.allocate(0, size)
+        self.meter.decompress(size)
         try:
             string: bytes | None = lzf.decompress(compressed, size)
         except ValueError:

@@ -28,7 +28,7 @@ def reader_of(type_byte: int, version: int, reader: Reader) -> Callable[[Reader]
     """Returns the function that reads a value of this type. Raises `Unsupported` for an unknown type."""
     read = (_VALKEY_TYPES if version >= VALKEY_9 else _REDIS_TYPES).get(type_byte)
     if read is None:
-        raise Unsupported(f"the type {type_byte} of RDB version {version} is unknown", reader.offset - 1)
+        raise Unsupported(f"the type {type_byte} of RDB version {version}", reader.offset - 1)
     return read
 
 

@@ -17,6 +17,7 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+from mufakat_server.services.redis.rdb.primitives import crc64
 from mufakat_server.services.redis.rdb.values import Hash, SortedSet
 
 RECORDED = Path(__file__).parent / "recorded"
@@ -69,6 +70,11 @@ NEWER_COMMANDS = [
     ("XGROUP", "CREATE", "released", "workers", "0"),
     ("XREADGROUP", "GROUP", "workers", "ann", "STREAMS", "released", ">"),
 ]
+
+
+def sealed(body):
+    """Returns a payload with the version of Redis 7.4 and a valid checksum."""
+    return body + b"\x0c\x00" + crc64(body + b"\x0c\x00", 0).to_bytes(8, "little")
 
 
 def commands_for(key, value):
