@@ -11,6 +11,9 @@ longest available first. The master name that the client asks for selects a node
 Some libraries reconnect and repeat their running commands if two Sentinels report different masters. They need
 `mufakat-agreed`, on which all agree. It is not the default: one Sentinel declines, so the client must know two.
 
+The other nodes are listed as replicas, but they report the role `master`. Predis reads from any listed replica and
+rejects that role, so it needs `mufakat-no-replicas`.
+
 Without the setting `redis_site` (node id -> Redis address), a node always reports itself as the master.
 """
 
@@ -25,9 +28,9 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.availability import UNKNOWN, Availability
 from mufakat_server.services.redis.channels import DOWN, SWITCHED, UP, Channels
 
-AGREED_NAME = "mufakat-agreed"
+AGREED_NAME, NO_REPLICAS_NAME = "mufakat-agreed", "mufakat-no-replicas"
 #: Master names in addition to the node ids. Some tools assume `mymaster`.
-SERVICE_NAMES = ("mufakat", "mymaster", AGREED_NAME)
+SERVICE_NAMES = ("mufakat", "mymaster", AGREED_NAME, NO_REPLICAS_NAME)
 
 #: One row of `SENTINEL MASTERS` and similar replies.
 Row = dict[bytes, bytes]
@@ -106,13 +109,15 @@ class Sentinel:
         return {
             b"name": name.encode(),
             **self._row(master or self._address(self.node_id, reached), "master", is_down=master is None),
-            b"num-slaves": b"%d" % others,
+            b"num-slaves": b"%d" % (0 if name == NO_REPLICAS_NAME else others),
             b"num-other-sentinels": b"%d" % others,
             b"quorum": b"1",
         }
 
     def replica_rows(self, name: str, reached: Address) -> list[Row]:
         """Returns a row for each node except the master of `name`. These nodes can serve all commands, too."""
+        if name == NO_REPLICAS_NAME:
+            return []
         master = self.master(name, reached) or self._address(self.node_id, reached)
         return [
             {

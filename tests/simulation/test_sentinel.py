@@ -8,7 +8,7 @@ import pytest
 from mufakat_server.common.wire import unpacker
 from mufakat_server.raft.core.timeouts import WINDOW_MS
 from mufakat_server.raft.queries import BEACONS_SINCE
-from mufakat_server.services.redis.sentinel import AGREED_NAME
+from mufakat_server.services.redis.sentinel import AGREED_NAME, NO_REPLICAS_NAME
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.redis.tools import Refused, said
 from tests.simulation.plan import REDIS_PORT
@@ -84,7 +84,8 @@ def test_each_kind_of_name_selects_its_master(world):
 def test_the_master_of_the_agreed_name_is_no_sentinel_in_any_listing(world):
     names = [[row[b"name"].decode() for row in ask(world, node, "SENTINEL", "MASTERS")] for node in NODES[:2]]
 
-    assert names == [["mufakat", "mymaster", *NODES], ["mufakat", "mymaster", AGREED_NAME, *NODES]]
+    rest = [NO_REPLICAS_NAME, *NODES]
+    assert names == [["mufakat", "mymaster", *rest], ["mufakat", "mymaster", AGREED_NAME, *rest]]
     assert isinstance(ask(world, "n1", "SENTINEL", "MASTER", AGREED_NAME), Refused)
     assert [row[b"ip"] for row in ask(world, "n2", "SENTINEL", "SENTINELS", AGREED_NAME)] == [b"n3"]
 
@@ -330,3 +331,9 @@ def test_a_stopping_node_answers_its_open_write_before_any_announcement(world, s
     assert world.run(write_and_stop()) == (2, [])
     world.sleep(2)
     assert any(text.startswith("+switch-master n1 n1 ") for text in heard)
+
+
+def test_one_master_name_has_the_usual_masters_but_no_replicas(world):
+    assert masters(world, "mufakat") == masters(world, NO_REPLICAS_NAME)
+    assert 2 == len(ask(world, "n1", "SENTINEL", "replicas", "mufakat"))
+    assert [] == ask(world, "n1", "SENTINEL", "replicas", NO_REPLICAS_NAME)

@@ -8,6 +8,10 @@ from mufakat_server.services.redis.sentinel import Sentinel, run_id
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments, connection
 
+#: Every node is a master for some clients and a replica for others, and cannot tell which role a client expects. A
+#: client that expects a replica ends its connection name with this text.
+REPLICA_SUFFIX = b"mufakat-replica"
+
 
 @connection("sentinel", -2, is_queued=False)
 async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
@@ -53,12 +57,17 @@ def _sentinel_reply(sentinel: Sentinel, reached: Address, arguments: Arguments) 
 def role(session: Session, arguments: Arguments) -> Any:
     sentinel = session.call.context.parts[Sentinel]
     offset = session.call.node().status().applied_index
-    if sentinel.serves():
+    if is_master_for(session):
         return [b"master", offset, []]
     master = sentinel.master("", session.reached)
     if master is None:
         return [b"slave", b"", 0, b"connect", offset]
     return [b"slave", master.host.encode(), master.port, b"connected", offset]
+
+
+def is_master_for(session: Session) -> bool:
+    """Returns whether this node reports the role `master` to the client. The role does not restrict any command."""
+    return session.call.context.parts[Sentinel].serves() and not session.name.endswith(REPLICA_SUFFIX)
 
 
 def mode_of(session: Session) -> str:
@@ -68,4 +77,4 @@ def mode_of(session: Session) -> str:
 
 def replication_of(session: Session) -> dict[str, Any]:
     """Returns the section `Replication` of `INFO`."""
-    return {"role": "master" if session.call.context.parts[Sentinel].serves() else "slave", "connected_slaves": 0}
+    return {"role": "master" if is_master_for(session) else "slave", "connected_slaves": 0}

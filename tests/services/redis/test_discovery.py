@@ -45,3 +45,11 @@ async def test_a_resp3_subscriber_can_run_normal_commands(client):
 
 async def test_a_client_cannot_announce_a_failover(client):
     assert isinstance(await client("PUBLISH", "+switch-master", "mufakat 10.0.0.1 1 10.0.0.2 2"), Refused)
+
+
+async def test_a_client_gets_the_replica_role_through_its_connection_name(client):
+    await client("CLIENT", "SETNAME", "shop-mufakat-replica")
+
+    assert b"slave" == (await client("ROLE"))[0]
+    assert b"role:slave" in await client("INFO", "replication")
+    assert "OK" == await client("SET", "a", 1)
