@@ -11,7 +11,7 @@ node invalidates the oldest keys and then forgets them. Such extra invalidations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
-from typing import Any
+from typing import Any, Protocol
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.node import RaftNode
@@ -36,15 +36,17 @@ NOTED_KEYS_MAX = 20_000
 DROPPED_PER_SLICE_MAX = 1_000
 
 
+class Receiver(Protocol):
+    """The destination of a client's invalidations: its own connection, or a `Redirection`."""
+
+    def push_soon(self, build_message: Callable[[], Any]) -> None: ...
+
+
 class TrackedClient:
-    """The tracking mode, tracked keys and unsent invalidations of one client.
+    """The tracking mode, tracked keys and unsent invalidations of one client."""
 
-    Args:
-        push_soon: schedules a push message for the client. Its argument builds the message.
-    """
-
-    def __init__(self, push_soon: Callable[[Callable[[], Any]], None]) -> None:
-        self._push_soon = push_soon
+    def __init__(self, receiver: Receiver) -> None:
+        self.receiver = receiver
         #: `BCAST` prefixes. If empty, the client gets invalidations only for keys that it has read.
         self.prefixes: tuple[bytes, ...] = ()
         #: The `OPTIN` or `OPTOUT` option of `CLIENT TRACKING`, in lower case. Empty if the client gave neither.
@@ -74,7 +76,7 @@ class TrackedClient:
         if self._has_lost:
             return
         if not self._changed:
-            self._push_soon(self.take_message)
+            self.receiver.push_soon(self.take_message)
         if key not in self._changed:
             self._changed_bytes += CHANGED_OVERHEAD_BYTES + text_bytes(key)
         self._changed[key] = index
@@ -84,7 +86,7 @@ class TrackedClient:
     def on_lost(self) -> None:
         """Queues an invalidation of the client's whole cache."""
         if not self._changed and not self._has_lost:
-            self._push_soon(self.take_message)
+            self.receiver.push_soon(self.take_message)
         self._has_lost = True
         self._changed.clear()
         self._changed_bytes = 0

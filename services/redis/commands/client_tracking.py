@@ -6,8 +6,10 @@ from typing import Any
 
 from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.redis.errors import syntax_error, text_of
+from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.redirection import Redirection
 from mufakat_server.services.redis.replies import OK, RedisError
-from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.session import Session, Sessions
 from mufakat_server.services.redis.table import Arguments
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 
@@ -16,16 +18,16 @@ PREFIXES_MAX = 100
 
 
 def track(session: Session, arguments: Arguments) -> Any:
-    flags, prefixes = _options(arguments[1:])
+    flags, prefixes, target = _options(session, arguments[1:])
     switch = arguments[0].upper()
     if switch == b"OFF":
-        forget(session)
+        _end(session)
         return OK
     if switch != b"ON":
         raise syntax_error()
-    if session.protocol != 3:
-        raise RedisError("ERR CLIENT TRACKING requires RESP3; send HELLO 3 first")
-    tracked = session.tracked or TrackedClient(session.connection.push_soon)
+    if session.protocol != 3 and target is None:
+        raise RedisError("ERR CLIENT TRACKING requires RESP3 or REDIRECT; send HELLO 3 first")
+    tracked = session.tracked or TrackedClient(session.connection)
     context = session.call.context
     bytes_max = max(limits_of(context).key_bytes, PREFIXES_MAX * context.settings.name_bytes_max)
     if sum(map(len, (*tracked.prefixes, *prefixes))) > bytes_max:
@@ -39,17 +41,49 @@ def track(session: Session, arguments: Arguments) -> Any:
     context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked
+    _redirect(session, tracked, target)
     return OK
 
 
+def _redirect(session: Session, tracked: TrackedClient, target: Session | None) -> None:
+    """Sends the client's further invalidations to `target`, or to the client itself if that is None."""
+    before = _redirection_of(session)
+    if target is (before and before.target):
+        return
+    tracked.receiver = session.connection if target is None else Redirection(session, tracked, target)
+    # The new receiver must make up for the invalidations that the old one has not got.
+    if tracked.take_message() is not None or (before is not None and before.is_broken):
+        tracked.on_lost()
+
+
+def _redirection_of(session: Session) -> Redirection | None:
+    receiver = None if session.tracked is None else session.tracked.receiver
+    return receiver if isinstance(receiver, Redirection) else None
+
+
+def on_resp2(session: Session) -> None:
+    """Ends tracking unless it is redirected, because RESP2 has no push messages."""
+    if _redirection_of(session) is None:
+        _end(session)
+
+
 def forget(session: Session) -> None:
+    """Ends tracking because the connection closes or is reset."""
+    if (redirected := _redirection_of(session)) is not None:
+        redirected.abandon()
+    _end(session)
+
+
+def _end(session: Session) -> None:
     if session.tracked is not None:
         session.call.context.parts[Tracking].end(session.tracked)
         session.tracked = None
 
 
-def _options(words: Arguments) -> tuple[set[bytes], list[bytes]]:
-    """Parses the options of `CLIENT TRACKING`. Returns the flags in upper case, and the prefixes."""
+def _options(session: Session, words: Arguments) -> tuple[set[bytes], list[bytes], Session | None]:
+    """Parses the options of `CLIENT TRACKING`. Returns the flags in upper case, the prefixes, and the client that
+    `REDIRECT` names."""
+    target = None
     flags: set[bytes] = set()
     prefixes: list[bytes] = []
     rest = iter(words)
@@ -59,14 +93,25 @@ def _options(words: Arguments) -> tuple[set[bytes], list[bytes]]:
         if value is None or name not in (b"PREFIX", b"REDIRECT", b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"):
             raise syntax_error()
         if name == b"REDIRECT":
-            raise RedisError("ERR REDIRECT is not supported; use RESP3 (HELLO 3) to get invalidations directly")
-        if name != b"PREFIX":
+            if target is not None:
+                raise RedisError("ERR A client can only redirect to a single other client")
+            target = _target(session, integer(value))
+        elif name != b"PREFIX":
             flags.add(name)
         elif len(prefixes) == PREFIXES_MAX:
             raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed")
         else:
             prefixes.append(value)
-    return flags, prefixes
+    return flags, prefixes, target
+
+
+def _target(session: Session, client_id: int) -> Session:
+    """Returns the client with this id. It must have the same token, because invalidations reveal key names."""
+    sessions: Sessions = session.call.context.parts[Sessions]
+    for each in sessions:
+        if each.id == client_id and each.call.token == session.call.token:
+            return each
+    raise RedisError("ERR The client ID you want redirect to does not exist")
 
 
 def _choice(flags: set[bytes]) -> str:
@@ -127,6 +172,7 @@ def describe(session: Session, arguments: Arguments) -> Any:
     tracked = session.tracked
     if tracked is None:
         return {b"flags": [b"off"], b"redirect": -1, b"prefixes": []}
+    redirected = _redirection_of(session)
     flags = {
         b"on": True,
         b"bcast": bool(tracked.prefixes),
@@ -135,15 +181,19 @@ def describe(session: Session, arguments: Arguments) -> Any:
         b"caching-yes": tracked.is_next_overridden and tracked.choice == "optin",
         b"caching-no": tracked.is_next_overridden and tracked.choice == "optout",
         b"noloop": tracked.skips_own,
+        b"broken_redirect": redirected is not None and redirected.is_broken,
     }
     return {
         b"flags": [name for name, is_set in flags.items() if is_set],
-        b"redirect": 0,
+        b"redirect": redirection(session, []),
         b"prefixes": [prefix for prefix in tracked.prefixes if prefix],
     }
 
 
-def redirection(session: Session, arguments: Arguments) -> Any:
+def redirection(session: Session, arguments: Arguments) -> int:
+    """Returns the id of the client that gets the invalidations: 0 for the client itself, -1 without tracking."""
+    if (redirected := _redirection_of(session)) is not None:
+        return redirected.target.id
     return -1 if session.tracked is None else 0
 
 
