@@ -20,7 +20,7 @@ _CHARACTER_BYTES_MAX = 4
 
 
 def elements_of(collection: Collection, version: int, query: ElementsQuery) -> Elements:
-    collection = _with_sorted_keys(layouts.without_expiries(collection))
+    collection = layouts.with_sorted_keys(layouts.without_expiries(collection))
     positions = range(*layouts.span_of(collection))
     order = positions[::-1] if query.reverse else positions
     asked = None if query.cursor is None else parse_cursor(query.cursor)
@@ -50,15 +50,6 @@ def elements_of(collection: Collection, version: int, query: ElementsQuery) -> E
         previous=last_cursor(before[::-1][: query.limit]),
         next=last_cursor(remaining[len(elements) :][:1]),
     )
-
-
-def _with_sorted_keys(collection: Collection) -> Collection:
-    """Gives a small hash the layout of a large one, so that a cursor stays valid when the hash grows."""
-    if collection.kind != layouts.SMALL_HASH:
-        return collection
-    fields, values = collection.read(0, collection.count)
-    by_key = dict(sorted(zip(map(layouts.hashed, fields), values, strict=True)))
-    return Collection(layouts.HASH).splice(0, 0, [*by_key], [*by_key.values()])
 
 
 def _read(collection: Collection, positions: range) -> Iterator[tuple[int, bytes, bytes]]:

@@ -115,6 +115,15 @@ def without_expiries(value: Collection) -> Collection:
     return Collection(HASH, value.root).splice(value.find(FIELDS_END)[0], value.count, [], [])
 
 
+def with_sorted_keys(value: Collection) -> Collection:
+    """Gives a small hash the layout of a large one, so that a cursor stays valid when the hash grows."""
+    if value.kind != SMALL_HASH:
+        return value
+    fields, values = value.read(0, value.count)
+    by_key = dict(sorted(zip(map(hashed, fields), values, strict=True)))
+    return Collection(HASH).splice(0, 0, [*by_key], [*by_key.values()])
+
+
 def pack_consumer(seen_ms: int, active_ms: int, log_version: int) -> bytes:
     return pack_known((seen_ms, active_ms) if log_version >= TIMES_SINCE else (seen_ms,))
 

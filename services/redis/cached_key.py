@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.layouts import TIMED_HASH
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.request_limits import limits_of
@@ -25,7 +26,7 @@ class CachedKey(StagedChanges):
 
         Raises:
             RedisError: the command failed.
-            RowNotRead: the command needs another key.
+            RowNotRead: the command needs another key, or a field of the hash is due.
             NeedsLongRun: the command needs more than `HIT_STEPS_MAX`.
         """
         context = self.context
@@ -37,10 +38,13 @@ class CachedKey(StagedChanges):
         finally:
             self._line = None
 
-    def stored(self, key: bytes) -> bytes | Collection:
+    def stored(self, key: bytes, *, is_sweep: bool = False) -> bytes | Collection | None:
         if key != self._key or self._line is None:
             raise RowNotRead
-        return self._line.value
+        value = self._line.value
+        if type(value) is Collection and value.kind == TIMED_HASH:
+            return self._without_due_fields(key, value, is_sweep)
+        return value
 
     def ttl_ms(self, key: bytes) -> int | None:
         if key != self._key:

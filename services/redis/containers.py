@@ -6,7 +6,7 @@ such as a search or the removal of a range, has no limit and pauses regularly (s
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, hashed
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
@@ -41,8 +41,17 @@ READ_PER_FIND = 12
 SINGLY_MAX = 8
 #: Up to this number of elements are read without a pause.
 AT_ONCE_MAX = 64
-#: Bounds for `COUNT` in `HSCAN`, `SSCAN` and `ZSCAN`. The minimum makes one call enough for a small collection.
-SCANNED_MAX, SCANNED_MIN = 10_000, 128
+#: The maximum and the default of `COUNT` in `HSCAN`, `SSCAN` and `ZSCAN`.
+SCANNED_MAX, SCANNED_DEFAULT = 10_000, 128
+#: Redis ignores `COUNT` for a collection with at most this many elements, whose strings have at most this length.
+COMPACT_COUNT_MAX, COMPACT_BYTES_MAX = 128, 64
+
+
+class ScanOptions(NamedTuple):
+    cursor: int
+    elements: int
+    pattern: bytes
+    has_values: bool
 
 
 class ReplyRoom:
@@ -234,16 +243,18 @@ class Container:
             splices.append((start, stop, keys, values))
         return self._arranged(splices)
 
-    def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
+    def scan(self, given: ScanOptions, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
         """Runs one call of a scan. Returns the next cursor and the matching `(member, value)` pairs.
 
         Scans the elements before position `stop`. They are sorted by key: `prefix + checksum(member) + member`. The
         cursor is a checksum, not a position, so it is valid on every node and concurrent changes skip no member.
         """
-        cursor, count, pattern = scan_options(arguments)
+        cursor, count, pattern, _ = given
         if cursor >> 8 * CHECKSUM_BYTES:
             return b"0", []
         start, member_at = self.rank(prefix + cursor.to_bytes(CHECKSUM_BYTES)), len(prefix) + CHECKSUM_BYTES
+        if count < stop <= COMPACT_COUNT_MAX and is_compact(*self.load(0, stop), member_at):
+            count = stop
         pairs: list[tuple[bytes, bytes]] = []
         room, previous = ReplyRoom(self.staged), b""
         for index, (key, value) in enumerate(self.elements(start, stop)):
@@ -297,10 +308,16 @@ def matches(staged: StagedChanges, pattern: bytes, text: bytes) -> bool:
     return pattern == b"*" or glob(pattern).fullmatch(text) is not None
 
 
-def scan_options(arguments: Arguments) -> tuple[int, int, bytes]:
-    """Returns the cursor, the count and the pattern of `HSCAN`, `SSCAN` or `ZSCAN`."""
-    cursor, count, given = scan_words(arguments[2:], "MATCH COUNT")
-    return cursor, max(SCANNED_MIN, min(count, SCANNED_MAX)), given.get("MATCH", b"*")
+def scan_options(arguments: Arguments, flags: str = "") -> ScanOptions:
+    """Parses the arguments of `HSCAN`, `SSCAN` or `ZSCAN`."""
+    cursor, count, given = scan_words(arguments[2:], "MATCH COUNT", flags)
+    count = min(count, SCANNED_MAX) if "COUNT" in given else SCANNED_DEFAULT
+    return ScanOptions(cursor, count, given.get("MATCH", b"*"), "NOVALUES" not in given)
+
+
+def is_compact(keys: list[bytes], values: list[bytes], member_at: int = 0) -> bool:
+    """Returns whether all strings are so short that a scan returns a small collection in one call."""
+    return max(max(map(len, keys), default=0) - member_at, max(map(len, values), default=0)) <= COMPACT_BYTES_MAX
 
 
 def pop_first(kind: type[Poppable], staged: StagedChanges, keys: Arguments, is_first: bool, count: int) -> Any:
@@ -349,7 +366,7 @@ def sample(container: Container, start: int, stop: int, count: int) -> Page:
 
 
 def hashed_all(staged: StagedChanges, members: Collection[bytes]) -> Iterator[bytes]:
-    """Yields the stored keys of set members or hash fields."""
+    """Yields the stored keys of set members."""
     return map(hashed, paced_strings(staged, members))
 
 

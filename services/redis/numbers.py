@@ -67,11 +67,13 @@ def checked_sum(number: int, by: int) -> bytes:
     return b"%d" % (number + by)
 
 
-def scan_words(words: list[bytes], valued: str) -> tuple[int, int, dict[str, bytes]]:
+def scan_words(words: list[bytes], valued: str, flags: str = "") -> tuple[int, int, dict[str, bytes]]:
     """Parses `cursor [option value ...]` of a scan. Returns the cursor, the count and the options."""
     if not words[0].isdigit() or len(words[0]) > 20 or int(words[0]) >> 64:
         raise RedisError("ERR invalid cursor")
-    given = options(words[1:], valued=valued)
+    given = options(words[1:], flags="NOVALUES", valued=valued)
+    if "NOVALUES" in given and "NOVALUES" not in flags:
+        raise RedisError("ERR NOVALUES option can only be used in HSCAN")
     count = integer(given.get("COUNT", b"10"))
     if count < 1:
         raise syntax_error()

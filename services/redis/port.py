@@ -11,6 +11,7 @@ from mufakat_server.services.http.listeners import OpenPort, listen_to
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
 from mufakat_server.services.redis.availability import NO_PORT, QUESTION
+from mufakat_server.services.redis.field_sweeper import FieldSweeper
 from mufakat_server.services.redis.listener import RedisListener
 from mufakat_server.services.redis.local_reads import LocalReads
 from mufakat_server.services.redis.views import Views
@@ -22,7 +23,7 @@ logger = get_logger("services.redis.port")
 
 def attach(context: NodeContext) -> None:
     """Lets this node run Redis commands. A leader needs this even if its own port is off."""
-    for part in (Views, Receiver, LocalReads, Forwarder):
+    for part in (Views, Receiver, LocalReads, Forwarder, FieldSweeper):
         context.parts[part] = part(context)
 
 

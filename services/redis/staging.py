@@ -34,6 +34,7 @@ from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.drafts import Draft
+from mufakat_server.services.redis.due_fields import CHECK_STEPS, FIELD_STEPS, due_positions, removal_of
 from mufakat_server.services.redis.errors import wrong_type
 from mufakat_server.services.redis.expiries import StoredTtl
 from mufakat_server.services.redis.intents import Intent
@@ -255,16 +256,31 @@ class StagedChanges(Savepoints):
         self._row(name)
         return self.versions[name]
 
-    def stored(self, key: bytes) -> bytes | Collection | None:
-        """Returns the stored value (JSON or a collection), or None if the key is missing."""
+    def stored(self, key: bytes, *, is_sweep: bool = False) -> bytes | Collection | None:
+        """Returns the stored value (JSON or a collection), or None if the key is missing. First removes the due
+        fields of a hash; with `is_sweep`, only a limited number of them."""
         name = self.name(key)
         change = self.changes.get(name)
         if change is not None and (type(value := change.value) is Draft or value != KEEP_VALUE):
             self.versions.setdefault(name, CHANGED)
             self.spend(ELEMENT_STEPS)
-            return value.value if isinstance(value, Draft) else value
-        row = self._row(name)
-        return None if row is None else row.value
+            found = value.value if isinstance(value, Draft) else value
+        else:
+            found = None if (row := self._row(name)) is None else row.value
+        if type(found) is Collection and found.kind == TIMED_HASH:
+            return self._without_due_fields(key, found, is_sweep)
+        return found
+
+    def _without_due_fields(self, key: bytes, value: Collection, is_sweep: bool) -> Collection | None:
+        self.spend(CHECK_STEPS)
+        before = value
+        while (value is before or not is_sweep) and (due := due_positions(value, self.wall_ms)):
+            if self._is_partial:
+                raise RowNotRead
+            splices = removal_of(value, due)
+            self.spend(FIELD_STEPS * len(splices) // 2)
+            value = self.splice(key, value, splices)
+        return value if value.count else None
 
     def exists(self, key: bytes) -> bool:
         """Returns whether the key exists. If it does not and the command then writes it, the key may be a lock."""

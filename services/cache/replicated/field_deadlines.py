@@ -15,19 +15,20 @@ class FieldDeadlines:
     """Takes the keys and values of timed hashes."""
 
     def __init__(self) -> None:
-        self._keys: SortedSet[tuple[int, str]] = SortedSet()
+        #: The earliest deadline and the key of each hash.
+        self.keys: SortedSet[tuple[int, str]] = SortedSet()
 
     def add(self, key: str, value: Collection) -> None:
         if (deadline_ms := first_deadline_ms(value)) is not None:
-            self._keys.add((deadline_ms, key))
+            self.keys.add((deadline_ms, key))
 
     def remove(self, key: str, value: Collection) -> None:
         if (deadline_ms := first_deadline_ms(value)) is not None:
-            self._keys.remove((deadline_ms, key))
+            self.keys.remove((deadline_ms, key))
 
     def due(self, wall_ms: int) -> Iterator[str]:
         """Yields the keys that have a due field, the longest overdue first."""
-        for deadline_ms, key in self._keys:
+        for deadline_ms, key in self.keys:
             if deadline_ms > wall_ms:
                 return
             yield key

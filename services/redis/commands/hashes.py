@@ -1,16 +1,27 @@
 """Implements the Redis hash commands."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
-from mufakat_server.services.cache.layouts import HASH, SMALL_HASH, hashed
+from mufakat_server.services.cache.layouts import (
+    BY_FIELD,
+    CHECKSUM_BYTES,
+    FIELDS_END,
+    HASH,
+    SMALL_HASH,
+    TIMED_HASH,
+    expiry_elements,
+    hashed,
+    timed_key,
+    with_sorted_keys,
+)
 from mufakat_server.services.cache.replicated.collection import Collection, Page, Splice
 from mufakat_server.services.redis.containers import (
     FIND_STEPS,
     Container,
     accept,
     count_elements,
-    hashed_all,
+    is_compact,
     matches,
     sample,
     scan_options,
@@ -29,6 +40,8 @@ SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 
 
 class Hash(Container):
+    """A hash without due fields. Its first `length` elements are the fields; a timed hash has more elements."""
+
     __slots__ = ()
     KIND = SMALL_HASH
 
@@ -36,23 +49,27 @@ class Hash(Container):
     def is_small(self) -> bool:
         return self.value.kind == SMALL_HASH
 
+    @property
+    def length(self) -> int:
+        return self.rank(FIELDS_END) if self.value.kind == TIMED_HASH else self.count
+
     def get(self, field: bytes) -> bytes | None:
-        if self.value.kind == HASH:
+        if self.value.kind != SMALL_HASH:
             self.staged.spend(FIND_STEPS + len(field) // STEP_BYTES)
-            return self.value.find(hashed(field))[1]
+            return self.value.find(hashed(field) if self.value.kind == HASH else timed_key(field))[1]
         fields, values = self._small()
         return values[fields.index(field)] if field in fields else None
 
     def get_all(self, fields: Sequence[bytes]) -> list[bytes | None]:
         if self.is_small:
             return [*map(dict(zip(*self._small(), strict=True)).get, paced(self.staged, fields))]
-        return self.values_of([*hashed_all(self.staged, fields)])
+        return self.values_of([*self._keys_of(fields)])
 
     def fields_of(self, keys: list[bytes]) -> list[bytes]:
         return keys if self.is_small else unhashed(self.staged, keys)
 
     def set_all(self, words: Sequence[bytes]) -> int:
-        """Stores `field value field value ...`, and returns how many of the fields are new."""
+        """Stores `field value field value ...`, and returns how many of the fields are new. Keeps their expiry."""
         size = accept(self.staged, words, per_element=2)
         if len(words) == 2 and self.value.kind == HASH:
             return int(self.put(hashed(words[0]), words[1]))
@@ -63,11 +80,9 @@ class Hash(Container):
             if fits and (count + len(pairs) <= SMALL_COUNT_MAX or len({*fields, *pairs}) <= SMALL_COUNT_MAX):
                 self.apply(_small_splices(pairs, fields, values))
                 return self.count - count
-            rows = sorted(zip(map(hashed, fields), values, strict=True))
-            self.value = Collection(HASH, self.value.root)
-            self.splice(0, len(rows), [key for key, _ in rows], [value for _, value in rows])
+            self._sort(HASH)
         before = self.value
-        added = self.update(dict(zip(hashed_all(self.staged, pairs), pairs.values(), strict=True)))
+        added = self.update(dict(zip(self._keys_of(pairs), pairs.values(), strict=True)))
         if self.value is before:
             # Redis reports a write even if all fields already have these values.
             self.apply([])
@@ -75,9 +90,51 @@ class Hash(Container):
 
     def remove_all(self, fields: Sequence[bytes]) -> int:
         if not self.is_small:
-            return -self.update(dict.fromkeys(hashed_all(self.staged, fields)))
+            if self.value.kind == TIMED_HASH:
+                self.persist_all(fields)
+            return -self.update(dict.fromkeys(self._keys_of(fields)))
         removed = set(paced_strings(self.staged, fields))
         return self.cut_all(position for position, field in enumerate(self._small()[0]) if field in removed)
+
+    def deadlines_ms(self, fields: Sequence[bytes]) -> list[int | None]:
+        """Returns the deadline of each field, or None if it is missing or has no expiry."""
+        if self.value.kind != TIMED_HASH:
+            return [None] * len(fields)
+        found = self.values_of([BY_FIELD + field for field in paced_strings(self.staged, fields)])
+        return [None if each is None else int.from_bytes(each) for each in paced(self.staged, found)]
+
+    def expire_all(self, fields: Sequence[bytes], deadline_ms: int) -> None:
+        """Sets the deadline of existing fields."""
+        if self.is_small:
+            self._sort(TIMED_HASH)
+        elif self.value.kind == HASH:
+            # A timed hash needs the highest checksum for its index, so the fields that have it move.
+            start = self.rank(FIELDS_END)
+            moved = {timed_key(key[CHECKSUM_BYTES:]): value for key, value in self.elements(start, self.count)}
+            self.value = Collection(TIMED_HASH, self.value.root)
+            self.update(moved)
+            self.cut(self.count - len(moved), self.count)
+        self.persist_all(fields)
+        added: dict[bytes, bytes] = {}
+        for field in paced_strings(self.staged, fields):
+            self.staged.spend_bytes(2 * len(field))
+            added |= expiry_elements(field, deadline_ms)
+        self.update(added)
+
+    def persist_all(self, fields: Sequence[bytes]) -> None:
+        """Removes the expiry of those fields that have one."""
+        rows = zip(paced_strings(self.staged, fields), self.deadlines_ms(fields), strict=True)
+        self.update({key: None for field, at_ms in rows if at_ms for key in expiry_elements(field, at_ms)})
+
+    def _keys_of(self, fields: Sequence[bytes] | dict[bytes, bytes]) -> Iterator[bytes]:
+        return map(hashed if self.value.kind == HASH else timed_key, paced_strings(self.staged, fields))
+
+    def _sort(self, kind: str) -> None:
+        """Converts a small hash to a kind that is sorted by key."""
+        fields, values = self._small()
+        self.value = Collection(kind, self.value.root)
+        rows = sorted(zip(self._keys_of(fields), values, strict=True))
+        self.splice(0, len(rows), [key for key, _ in rows], [value for _, value in rows])
 
     def _small(self) -> Page:
         self.staged.spend(FIND_STEPS + self.count)
@@ -100,7 +157,10 @@ def _small_splices(pairs: dict[bytes, bytes], fields: list[bytes], values: list[
 def hset(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) % 2:
         raise wrong_arguments(arguments[0])
-    added = Hash(staged, arguments[1]).set_all(arguments[2:])
+    found = Hash(staged, arguments[1])
+    added = found.set_all(arguments[2:])
+    if found.value.kind == TIMED_HASH:
+        found.persist_all(arguments[2::2])
     return added if arguments[0].upper() == b"HSET" else OK
 
 
@@ -144,7 +204,7 @@ def hstrlen(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("hlen", 2)
 def hlen(staged: StagedChanges, arguments: Arguments) -> Any:
-    return Hash(staged, arguments[1]).count
+    return Hash(staged, arguments[1]).length
 
 
 @data("hgetall", 2)
@@ -152,12 +212,13 @@ def hlen(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("hvals", 2)
 def hgetall(staged: StagedChanges, arguments: Arguments) -> Any:
     name, found = arguments[0].upper(), Hash(staged, arguments[1])
+    length = found.length
     if name == b"HKEYS":
-        count_elements(staged, found.count)
-        keys = [key for key, _ in found.elements(0, found.count)]
+        count_elements(staged, length)
+        keys = [key for key, _ in found.elements(0, length)]
         staged.spend_bytes(sum(map(len, paced(staged, keys))))
         return found.fields_of(keys)
-    keys, values = found.read(0, found.count)
+    keys, values = found.read(0, length)
     if name == b"HVALS":
         return values
     return dict(zip(paced_strings(staged, found.fields_of(keys)), values, strict=True))
@@ -190,7 +251,7 @@ def hincrbyfloat(staged: StagedChanges, arguments: Arguments) -> Any:
 def hrandfield(staged: StagedChanges, arguments: Arguments) -> Any:
     count = draw_count(arguments[2:], b"WITHVALUES")
     found = Hash(staged, arguments[1])
-    keys, values = sample(found, 0, found.count, count)
+    keys, values = sample(found, 0, found.length, count)
     fields = found.fields_of(keys)
     if len(arguments) == 2:
         return fields[0] if fields else None
@@ -199,10 +260,12 @@ def hrandfield(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("hscan", -3)
 def hscan(staged: StagedChanges, arguments: Arguments) -> Any:
-    found = Hash(staged, arguments[1])
-    if found.is_small:
-        pattern, all_pairs = scan_options(arguments)[2], zip(*found.read(0, found.count), strict=True)
-        cursor, pairs = b"0", [pair for pair in all_pairs if matches(staged, pattern, pair[0])]
+    found, given = Hash(staged, arguments[1]), scan_options(arguments, flags="NOVALUES")
+    if found.is_small and is_compact(*(page := found.read(0, found.count))):
+        cursor, pairs = b"0", [pair for pair in zip(*page, strict=True) if matches(staged, given.pattern, pair[0])]
     else:
-        cursor, pairs = found.scan(arguments, b"", found.count)
-    return [cursor, [each for pair in pairs for each in pair]]
+        if found.is_small:
+            # Only this command sees the sorted copy. Its cursors stay valid when the hash grows.
+            found.value = with_sorted_keys(found.value)
+        cursor, pairs = found.scan(given, b"", found.length)
+    return [cursor, [each for pair in pairs for each in (pair if given.has_values else pair[:1])]]

@@ -2,7 +2,17 @@
 
 from typing import Any
 
-from mufakat_server.services.cache.layouts import BITMAP, HASH, LIST, SET, SMALL_HASH, SORTED_SET, STREAM, type_of
+from mufakat_server.services.cache.layouts import (
+    BITMAP,
+    HASH,
+    LIST,
+    SET,
+    SMALL_HASH,
+    SORTED_SET,
+    STREAM,
+    TIMED_HASH,
+    type_of,
+)
 from mufakat_server.services.redis.errors import text_of
 from mufakat_server.services.redis.expiries import LONGEST_MS, date_ms_of
 from mufakat_server.services.redis.numbers import check_option_count, database_of, integer, options
@@ -16,7 +26,7 @@ _OBJECT = {b"ENCODING": 3, b"FREQ": 3, b"IDLETIME": 3, b"REFCOUNT": 3, b"HELP": 
 #: The replies of `OBJECT ENCODING`. They imitate Redis; this node stores all collections in the same way.
 _ENCODINGS = {
     SMALL_HASH: b"listpack", HASH: b"hashtable", SET: b"hashtable", LIST: b"quicklist", SORTED_SET: b"skiplist",
-    STREAM: b"stream", BITMAP: b"raw",
+    STREAM: b"stream", BITMAP: b"raw", TIMED_HASH: b"hashtable",
 }  # fmt: skip
 
 

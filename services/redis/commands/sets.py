@@ -10,6 +10,7 @@ from mufakat_server.services.redis.containers import (
     hashed_all,
     replace,
     sample,
+    scan_options,
     unhashed,
 )
 from mufakat_server.services.redis.errors import syntax_error
@@ -152,5 +153,5 @@ def sintercard(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("sscan", -3)
 def sscan(staged: StagedChanges, arguments: Arguments) -> Any:
     found = Container(staged, arguments[1], SET)
-    cursor, pairs = found.scan(arguments, b"", found.count)
+    cursor, pairs = found.scan(scan_options(arguments), b"", found.count)
     return [cursor, [member for member, _ in pairs]]

@@ -26,8 +26,9 @@ from mufakat_server.services.redis.containers import (
     count_elements,
     pop_first,
     sample,
+    scan_options,
 )
-from mufakat_server.services.redis.errors import syntax_error
+from mufakat_server.services.redis.errors import syntax_error, wrong_arguments
 from mufakat_server.services.redis.numbers import check_option_count, double, draw_count, multi_pop_options, pop_count
 from mufakat_server.services.redis.pacing import CHUNK_ITEMS, ITEM_STEPS, STEP_BYTES, paced, paced_strings
 from mufakat_server.services.redis.replies import NO_ARRAY, Pairs, RedisError, double_text
@@ -243,15 +244,21 @@ def zscore(staged: StagedChanges, arguments: Arguments) -> Any:
     return SortedSet(staged, arguments[1]).score(arguments[2])
 
 
-@data("zrank", 3)
-@data("zrevrank", 3)
+@data("zrank", -3)
+@data("zrevrank", -3)
 def zrank(staged: StagedChanges, arguments: Arguments) -> Any:
+    if len(arguments) > 4:
+        raise wrong_arguments(arguments[0])
+    has_score = len(arguments) == 4
+    if has_score and arguments[3].upper() != b"WITHSCORE":
+        raise syntax_error()
     found = SortedSet(staged, arguments[1])
     score = found.score(arguments[2])
     if score is None:
-        return None
+        return NO_ARRAY if has_score else None
     rank = found.rank_of(score, arguments[2])
-    return rank if arguments[0].upper() == b"ZRANK" else found.size - 1 - rank
+    rank = rank if arguments[0].upper() == b"ZRANK" else found.size - 1 - rank
+    return [rank, score] if has_score else rank
 
 
 @data("zpopmin", -2, writes=True)
@@ -294,7 +301,7 @@ def zrandmember(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("zscan", -3)
 def zscan(staged: StagedChanges, arguments: Arguments) -> Any:
     found = SortedSet(staged, arguments[1])
-    cursor, pairs = found.scan(arguments, BY_MEMBER, found.size)
+    cursor, pairs = found.scan(scan_options(arguments), BY_MEMBER, found.size)
     # Sort by score, because Redis returns a small sorted set in that order.
     pairs.sort(key=lambda pair: pair[::-1])
     return [cursor, [each for member, score in pairs for each in (member, double_text(score_of(score)))]]

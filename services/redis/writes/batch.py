@@ -28,6 +28,8 @@ COMMAND_STEPS = 50
 PIECE_BYTES = 256 << 10
 #: The name of a command that only nodes send. It removes keys for `FLUSHDB`, without keyspace notifications.
 FLUSH_KEYS = b"FLUSH KEYS"
+#: Another such command. It takes a database and a key, and removes some of the due fields of that hash.
+EXPIRE_FIELDS = b"EXPIRE FIELDS"
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -204,6 +206,10 @@ def _run_command(staged: StagedChanges, words: Arguments) -> Any:
     if words[0] == FLUSH_KEYS:
         for key in words[1:]:
             staged.remove(key, is_deletion=False)
+        return None
+    if words[0] == EXPIRE_FIELDS:
+        staged.database = int(words[1])
+        staged.stored(words[2], is_sweep=True)
         return None
     # `find` raises the error for a command that only a newer release at the origin knows.
     command = COMMANDS.get(words[0].upper()) or find(words)
