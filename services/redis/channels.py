@@ -29,7 +29,6 @@ from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated.commands import Message
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
@@ -37,13 +36,8 @@ from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPI
 from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
-from mufakat_server.services.redis.deliveries import (
-    KEY_EVENT,
-    KEY_EVENTS_PREFIX,
-    SENTINEL_EVENT,
-    Deliveries,
-    Delivery,
-)
+from mufakat_server.services.redis.deliveries import KEY_EVENTS_PREFIX, SENTINEL_EVENT, Deliveries, Delivery
+from mufakat_server.services.redis.key_events import messages_of
 from mufakat_server.services.redis.output import Unsent
 from mufakat_server.services.redis.patterns import check_pattern
 from mufakat_server.services.redis.registry import Registry
@@ -287,9 +281,7 @@ class Channels:
         messages: list[Message] = []
         for transition in transitions:
             if event := _KEY_EVENTS.get(transition.cause):
-                database, key = key_in(transition.key)
-                messages.append((KEY_EVENT, b"__keyspace@%d__:%b" % (database, key), event))
-                messages.append((KEY_EVENT, b"__keyevent@%d__:%b" % (database, event), key))
+                messages += messages_of(event, transition.key)
         if messages:
             self._enqueue(messages)
 

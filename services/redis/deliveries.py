@@ -5,7 +5,7 @@ from itertools import groupby
 from typing import cast
 from weakref import finalize
 
-from mufakat_server.services.cache.replicated.commands import Message
+from mufakat_server.services.cache.replicated.commands import KEY_EVENT, Message
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
 from mufakat_server.services.redis.output import Unsent
 from mufakat_server.services.redis.patterns import PatternIndex
@@ -19,11 +19,11 @@ SHARED_BYTES_MIN = 1 << 20
 #: The work of one delivery in steps of about 0.1 us, and the bytes that count as one more step.
 DELIVERY_STEPS, BYTES_PER_STEP = 30, 40
 
-#: Keyspace notifications (*key events*) are always on. So that a subscriber of `*` is not flooded with them, they
+#: Some keyspace notifications (*key events*) are always on. So that a subscriber of `*` is not flooded, key events
 #: reach only the channels and patterns with this prefix.
 KEY_EVENTS_PREFIX = b"__key"
-#: The kinds of messages that no client has published.
-KEY_EVENT, SENTINEL_EVENT = -1, -2
+#: The kind of a message of Redis Sentinel.
+SENTINEL_EVENT = -2
 
 #: `(steps of work, subscriber, its message)`. The subscriber is None if the work has found none.
 Delivery = tuple[int, Session | None, bytes | Unsent]

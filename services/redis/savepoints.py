@@ -1,8 +1,9 @@
 """Records the changes of a batch of Redis commands, so that the current command or a part of it can be undone."""
 
-from collections.abc import KeysView
+from collections.abc import Callable, KeysView, Mapping
 
-from mufakat_server.services.cache.replicated.commands import Message
+from mufakat_server.services.cache.reading import Row
+from mufakat_server.services.cache.replicated.commands import MOVED, Message
 from mufakat_server.services.redis.staged_change import StagedChange
 
 #: A savepoint: its depth, the number of messages, and the number of changes so far.
@@ -12,12 +13,17 @@ Mark = tuple[int, int, int]
 class Savepoints:
     """The undo log of `services.redis.staging.StagedChanges`."""
 
-    __slots__ = ("_changes_count", "_messages_before", "_undo_log", "changes", "messages")
+    __slots__ = ("_changes_count", "_messages_before", "_undo_log", "changes", "key_events", "messages", "peek")
+
+    #: Returns the stored row of a key. The commit does not depend on that read. Set only together with `key_events`.
+    peek: Callable[[str], Row | None]
 
     def __init__(self) -> None:
         #: Changes of all commands, by key.
         self.changes: dict[str, StagedChange] = {}
         self.messages: list[Message] = []
+        #: The keyspace notifications that are on (`SetKeyEvents.flags`).
+        self.key_events = ""
         #: The previous change of each changed key: since the command began, and since each open savepoint.
         self._undo_log: list[dict[str, StagedChange | None]] = [{}]
         self._changes_count = self._messages_before = 0
@@ -36,6 +42,19 @@ class Savepoints:
         if len(self._undo_log) > 1:
             self._close(1)
         return self._undo_log[0].keys()
+
+    def latest_changes(self) -> Mapping[str, StagedChange | None]:
+        """Returns the keys that were changed since the last savepoint, each with its previous change."""
+        return self._undo_log[-1]
+
+    def maybe_silence_deletion(self, name: str) -> bool:
+        """Keeps the nodes from deriving the notification `del` from the latest change of a key. Returns whether they
+        would have done so."""
+        change = self.changes[name]
+        is_deletion = change.value is None and change.removal != MOVED
+        if is_deletion:
+            self._record(name, StagedChange(None, removal=MOVED))
+        return is_deletion
 
     def undo(self, mark: Mark | None = None) -> None:
         """Undoes the changes since `mark`, or all changes of the command."""

@@ -42,12 +42,16 @@ class Views:
         store, is_upgraded = self._node.machine.inner, self.is_upgraded
         if now_ms is None:
             now_ms = max(self._node.cluster_time_ms(), self._node.applier.applied_time_ms)
-        return StagedChanges(
+        find = find or partial(store.line_at, time_ms=now_ms)
+        staged = StagedChanges(
             self._context,
-            find or partial(store.line_at, time_ms=now_ms),
+            find,
             now_ms=now_ms,
             interpreter=self._interpreter,
             find_script=(store.scripts if is_upgraded else self.scripts).get,
             is_upgraded=is_upgraded,
             is_partial=is_partial,
         )
+        if store.key_events:
+            staged.key_events, staged.peek = store.key_events, find
+        return staged

@@ -43,7 +43,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
 #:     9   cache: every leader releases responses in log order (`ORDERED_SINCE`); `SetClocks`; the fields of
 #:         `Commit` from `missing` on; key tags (`KEY_TAGS_SINCE`); `Piece`, `Joined`; the commands of large commits;
-#:         `SetEviction` and the rules of `POLICIES_SINCE`
+#:         `SetEviction` and the rules of `POLICIES_SINCE`; `SetKeyEvents`, and messages of the kind `KEY_EVENT`
 #:         queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`; `group` and `dedup_id` of
 #:         `Schedule`; the rules `AGES_SINCE`, `HASHED_IDS_SINCE`, `SCOPE_SINCE` and `LIMITED_REDRIVE_SINCE`
 #:         all groups: the archive of idempotency keys (`ARCHIVE_SINCE`); `SPLIT_RECORDS_SINCE`

@@ -50,6 +50,8 @@ MOVED = -2
 Edit = tuple[str, str, str | None, list[Splice]]
 #: `(kind of subscription, channel, payload)` of a published message.
 Message = tuple[int, bytes, bytes]
+#: The kind of a message that is a keyspace notification. Commits have such messages from log version 9 on.
+KEY_EVENT = -1
 #: The `base` of an edit that continues the last edit of the previous `StagePart`. No key has this character.
 CONTINUED = "\1"
 
@@ -307,6 +309,15 @@ class SetEviction(Struct, frozen=True):
     is_initial: bool = False
 
 
+class SetKeyEvents(Struct, frozen=True):
+    """Sets the keyspace notifications that the leader adds to the commits of Redis clients. `flags` has the letters
+    of Redis's `notify-keyspace-events`, without `A`. Empty flags turn these notifications off."""
+
+    OP: ClassVar[str] = "key_events"
+    SINCE: ClassVar[int] = 9
+    flags: str
+
+
 class Offsets(NamedTuple):
     """The clocks of one node minus the cluster time. `steady_ms` has a meaning only for the process `boot`."""
 
@@ -332,7 +343,7 @@ class SetClocks(Struct, frozen=True):
 
 COMMANDS: tuple[type[Command], ...] = (
     Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
-    SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction,
+    SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction, SetKeyEvents,
 )  # fmt: skip
 _BY_OP = {command.OP: command for command in COMMANDS}
 

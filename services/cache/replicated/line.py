@@ -5,6 +5,7 @@ A snapshot has these rows:
     ["machine", time_ms, evicted, expired]
     ["clocks", outages_ms, offsets]                             see `SetClocks`
     ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
+    ["key_events", flags]                                       see `SetKeyEvents`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
     ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
     ["subscriptions", ...], ["piece", ...]                      see `Subscriptions`, `Uploads`

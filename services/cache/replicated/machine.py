@@ -30,6 +30,7 @@ from mufakat_server.services.cache.replicated.commands import (
     ReturnLeases,
     SetClocks,
     SetEviction,
+    SetKeyEvents,
     SetSubscriptions,
     SettleLarge,
     StagePart,
@@ -84,6 +85,7 @@ class CacheMachine(LargeCommitStore):
             SettleLarge: self._settle_large,
             Piece: self._piece,
             SetEviction: self._set_eviction,
+            SetKeyEvents: self._set_key_events,
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
@@ -199,6 +201,10 @@ class CacheMachine(LargeCommitStore):
         context.spend(len(command.items) // ELEMENTS_PER_WORK)
         self.subscriptions.set(context.index, command.node, command.items)
         context.events.append((SUBSCRIPTIONS_TOPIC, command))
+        return {"ok": True}
+
+    def _set_key_events(self, context: ApplyContext, command: SetKeyEvents) -> dict[str, Any]:
+        self.key_events = command.flags
         return {"ok": True}
 
     # Removing

@@ -20,6 +20,9 @@ _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
 class SnapshotStore(LineStore):
     """A `LineStore` that can save and restore its state."""
 
+    #: The flags of the last `SetKeyEvents`.
+    key_events = ""
+
     def snapshot(self) -> Iterator[list[Any]]:
         """Copies the references to all lines now, and returns an iterator that encodes them row by row."""
         directories = sorted((d for d in self._directories if d.lines), key=lambda d: d.holders)
@@ -30,6 +33,8 @@ class SnapshotStore(LineStore):
         if self.is_policy_set or self._spared_from or self._admission.lowest:
             name = self.policy.name if self.is_policy_set else None
             head.append(["eviction", name, self._spared_from, dict(self._admission.lowest)])
+        if self.key_events:
+            head.append(["key_events", self.key_events])
         head += [["dead", tag, index] for tag, index in self._tags.dead()]
         kept = chain(self._last_commits.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows())
         kept = chain(kept, self.subscriptions.rows(), self._uploads.rows(), self.replies.rows())
@@ -83,6 +88,8 @@ class SnapshotStore(LineStore):
                 self._admission.lowest = dict(lowest)
                 if name is not None:
                     self.policy, self.is_policy_set = POLICIES[name], True
+            elif record[0] == "key_events":
+                self.key_events = record[1]
             elif record[0] == "clocks":
                 self.outages_ms, self.offsets = record[1], {node: Offsets(*each) for node, *each in record[2]}
             elif record[0] == "script":

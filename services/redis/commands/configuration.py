@@ -2,21 +2,28 @@
 
 import re
 from collections.abc import Awaitable, Callable
-from inspect import isawaitable
+from functools import partial
 from typing import Any, NamedTuple
 
 from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.cache.eviction import set_policy
+from mufakat_server.services.cache.replicated.commands import SetKeyEvents
 from mufakat_server.services.cache.replicated.policies import POLICIES
-from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.cache.replicated.snapshots import SnapshotStore
 from mufakat_server.services.cache.request_limits import limits_of
+from mufakat_server.services.node.slow_commands import SlowCommands
 from mufakat_server.services.redis.errors import check_subcommand, help_of, syntax_error, text_of
+from mufakat_server.services.redis.key_events import flags_of, text_of_flags
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments, connection
+from mufakat_server.services.redis.values import NUMBER_MAX, NUMBER_MIN, whole_number
 
 _CONFIG_SUBCOMMANDS = {b"GET": -3, b"HELP": 2, b"RESETSTAT": -2, b"SET": -4}
+#: Programs for older releases set these keyspace notifications with any role, and also during an upgrade. They must
+#: not fail, so they get `OK` even if they cannot change the setting.
+_RELEASED_FLAGS = frozenset("gxeKE")
 
 
 class Parameter(NamedTuple):
@@ -24,21 +31,22 @@ class Parameter(NamedTuple):
     get: Callable[[Session], object] | None
     #: Converts a new value, or raises `ValueError` with the reason. None makes the parameter read-only.
     parse: Callable[[str], Any] | None = None
-    #: Puts a converted value in force. None ignores it.
-    set: Callable[[Session, Any], Awaitable[object] | None] | None = None
-    #: What a change affects. Only an admin without prefixes may make it.
-    affects: str = ""
+    #: Puts a converted value in force, and gets the words for the audit log. None ignores the value.
+    set: Callable[[Session, Any, Arguments], Awaitable[None]] | None = None
 
 
-def _store(session: Session) -> LineStore:
-    store: LineStore = session.call.node().machine.inner
+def _store(session: Session) -> SnapshotStore:
+    store: SnapshotStore = session.call.node().machine.inner
     return store
 
 
-def _integer(text: str) -> int:
-    if not re.fullmatch(r"-?[0-9]{1,19}", text):
+def _integer(text: str, lowest: int = NUMBER_MIN) -> int:
+    number = whole_number(text.encode())
+    if number is None:
         raise ValueError("argument couldn't be parsed into an integer")
-    return int(text)
+    if number < lowest:
+        raise ValueError(f"argument must be between {lowest} and {NUMBER_MAX} inclusive")
+    return number
 
 
 def _size(text: str) -> None:
@@ -52,9 +60,39 @@ def _policy(text: str) -> str:
     return text.lower()
 
 
-def _key_events(text: str) -> None:
-    if not set(text) <= set("gxeKE"):
-        raise ValueError("only the key events del, expired and evicted exist (gxeKE), and they are always on")
+async def _set_policy(session: Session, name: str, words: Arguments) -> None:
+    with session.administering(words, "the eviction policy of the whole cache"):
+        await set_policy(session.call, name)
+
+
+async def _set_key_events(session: Session, flags: str, words: Arguments) -> None:
+    call, is_released = session.call, set(flags) <= _RELEASED_FLAGS
+    # Libraries set the classes that they need at each start. That succeeds if an admin has turned them on.
+    if not _is_admin(session) and (is_released or set(flags) <= set((await call.linearizable()).key_events)):
+        return
+    with session.administering(words, "the keyspace notifications of all keys"):
+        await call.linearizable()
+        if flags and is_released:
+            await call.wait_for_version(SetKeyEvents.SINCE)
+        if not is_released or call.node().machine.version >= SetKeyEvents.SINCE:
+            await call.replicate(SetKeyEvents(flags))
+
+
+def _is_admin(session: Session) -> bool:
+    token = session.call.token
+    return token is None or (token.role == "admin" and not token.is_limited)
+
+
+def _slow_log(session: Session) -> SlowCommands:
+    slow: SlowCommands = session.call.context.parts[SlowCommands]
+    return slow
+
+
+async def _set_slow_log(
+    change: Callable[[SlowCommands, int], None], session: Session, number: int, words: Arguments
+) -> None:
+    with session.administering(words, "the slow log"):
+        change(_slow_log(session), number)
 
 
 #: These parameters only tune Redis's encodings in memory. Test suites and hosting scripts set them.
@@ -74,13 +112,20 @@ _PARAMETERS = {
     "save": Parameter(lambda _: ""),
     "databases": Parameter(lambda _: DATABASES),
     "timeout": Parameter(lambda _: 0),
-    "notify-keyspace-events": Parameter(lambda _: "gxeKE", _key_events),
+    "notify-keyspace-events": Parameter(
+        lambda session: text_of_flags(_store(session).key_events), flags_of, _set_key_events
+    ),
     "maxmemory": Parameter(lambda session: _store(session).limits.in_force["bytes_max"]),
-    "maxmemory-policy": Parameter(
-        lambda session: _store(session).policy.name,
-        _policy,
-        lambda session, name: set_policy(session.call, name),
-        "the eviction policy of the whole cache",
+    "maxmemory-policy": Parameter(lambda session: _store(session).policy.name, _policy, _set_policy),
+    "slowlog-log-slower-than": Parameter(
+        lambda session: _slow_log(session).threshold_us,
+        partial(_integer, lowest=-1),
+        partial(_set_slow_log, SlowCommands.set_threshold),
+    ),
+    "slowlog-max-len": Parameter(
+        lambda session: _slow_log(session).entries_max,
+        partial(_integer, lowest=0),
+        partial(_set_slow_log, SlowCommands.set_entries_max),
     ),
     "mufakat-key-bytes-max": Parameter(lambda session: limits_of(session.call.context).key_bytes),
     "mufakat-value-bytes-max": Parameter(lambda session: limits_of(session.call.context).value_bytes),
@@ -128,12 +173,6 @@ async def _set(session: Session, arguments: Arguments) -> Any:
         except ValueError as error:
             raise RedisError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}") from None
     for name, (value, words) in changes.items():
-        parameter, call = _PARAMETERS[name], session.call
-        if parameter.set is not None:
-            if session.has_tokens:
-                call.check_role("admin", words, is_audited=True)
-            with call.audit_entry(words, database=session.database).recording():
-                call.check_unlimited(parameter.affects)
-                if isawaitable(done := parameter.set(session, value)):
-                    await done
+        if (change := _PARAMETERS[name].set) is not None:
+            await change(session, value, words)
     return OK

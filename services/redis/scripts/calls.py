@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from mufakat_server.services.redis.command_events import announce_command
 from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
@@ -34,10 +35,13 @@ def call(staged: StagedChanges, words: Arguments, is_read_only: bool) -> Any:
         entry.write_sparsely(target=str(entry.request))
     before = staged.mark()
     try:
-        return command.on_staged(staged, words)
+        reply = command.on_staged(staged, words)
+        if staged.key_events:
+            announce_command(staged, words, reply)
     except RedisError:
         staged.undo(before)
         raise
+    return reply
 
 
 def _call_without_keys(name: bytes, arguments: Arguments) -> Any:

@@ -12,6 +12,7 @@ from mufakat_server.common.tokens import Token
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.redis.call import RedisCall
+from mufakat_server.services.redis.command_events import announce_command
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.long_runs import Abandoned, NeedsLongRun
 from mufakat_server.services.redis.replies import NO_ARRAY, RedisError, encode, encode_in_pieces, encode_short
@@ -172,6 +173,8 @@ class Batch:
             command, mark = find(words), staged.mark(1)
             try:
                 reply = None if command.on_staged is None else command.on_staged(staged, words)
+                if staged.key_events:
+                    announce_command(staged, words, reply)
             except TooMuchWork:
                 raise
             except RedisError as error:
@@ -214,4 +217,7 @@ def _run_command(staged: StagedChanges, words: Arguments) -> Any:
     # `find` raises the error for a command that only a newer release at the origin knows.
     command = COMMANDS.get(words[0].upper()) or find(words)
     assert command.on_staged is not None, "the command runs on keys"
-    return command.on_staged(staged, words)
+    reply = command.on_staged(staged, words)
+    if staged.key_events:
+        announce_command(staged, words, reply)
+    return reply

@@ -34,3 +34,11 @@ async def test_parameters_of_encodings_are_accepted_but_not_reported(client):
 async def test_one_wrong_parameter_keeps_the_others_from_being_set(client, words, error):
     assert error in await client("CONFIG", "SET", "maxmemory-policy", "noeviction", *words.split())
     assert await client("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", b"volatile-first"]
+
+
+async def test_the_slow_log_is_configured_for_one_node(client, other):
+    assert await client("CONFIG", "SET", "slowlog-log-slower-than", -1, "slowlog-max-len", 7) == "OK"
+
+    assert await client("CONFIG", "GET", "slowlog-*") == [b"slowlog-log-slower-than", b"-1", b"slowlog-max-len", b"7"]
+    assert (await other("CONFIG", "GET", "slowlog-max-len"))[1] != b"7"
+    assert "must be between 0 and" in await client("CONFIG", "SET", "slowlog-max-len", -1)

@@ -11,7 +11,7 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.redis import deliveries, registry
 from mufakat_server.services.redis.registry import Registry
 from tests.helpers import eventually
-from tests.services.redis.tools import Refused, said
+from tests.services.redis.tools import said
 
 
 async def subscribed(redis, node, *words):
@@ -204,11 +204,6 @@ async def test_expired_and_deleted_keys_are_announced_but_renamed_keys_are_not(r
     ]  # fmt: skip
     assert (await by_key.heard())[2] == b"expired"
     assert await everything("PING") == [b"pong", b""]
-
-
-async def test_key_events_that_do_not_exist_cannot_be_turned_on(client):
-    assert await client("CONFIG", "SET", "notify-keyspace-events", "Egx") == "OK"
-    assert isinstance(await client("CONFIG", "SET", "notify-keyspace-events", "KEA"), Refused)
 
 
 async def test_a_message_waits_for_an_unconfirmed_subscription_of_its_node(redis, other):
