@@ -11,7 +11,10 @@ RATE_SECONDS = 5.0
 class Usage:
     """The client and the request count of one connection. Times are those of the event loop."""
 
-    __slots__ = ("_counted", "_counted_s", "_per_s", "id", "opened_s", "peer", "protocol", "requests", "user")
+    __slots__ = (
+        "_counted", "_counted_s", "_per_s", "_seen", "active_s", "id", "opened_s", "peer", "protocol", "requests",
+        "user",
+    )  # fmt: skip
 
     def __init__(self, protocol: str, now_s: float) -> None:
         #: On an HTTP connection, this changes to "stream" with a WebSocket upgrade, or to "sqs" with an SQS request.
@@ -22,6 +25,8 @@ class Usage:
         #: The name of the last valid access token.
         self.user: str | None = None
         self.requests = self._counted = 0
+        #: When `measure` last noticed new requests, and their total then. Reading the clock would slow requests down.
+        self.active_s, self._seen = now_s, 0
         self._per_s: float | None = None
         #: The id in the list of connections. It is 0 until the connection first appears in that list.
         self.id = 0
@@ -31,10 +36,15 @@ class Usage:
         return join_address(*self.peer[:2]) if isinstance(self.peer, tuple) else ""
 
     def measure(self, now_s: float) -> None:
-        """Updates the request rate. Listeners call this about once a second."""
+        """Updates the request rate and the idle time. Listeners call this about once a second."""
+        if self.requests != self._seen:
+            self.active_s, self._seen = now_s, self.requests
         if now_s - self._counted_s >= RATE_SECONDS:
             self._per_s = (self.requests - self._counted) / (now_s - self._counted_s)
             self._counted, self._counted_s = self.requests, now_s
+
+    def idle_s(self, now_s: float) -> float:
+        return now_s - self.active_s if self.requests == self._seen else 0.0
 
     @property
     def per_s(self) -> float:

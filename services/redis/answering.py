@@ -6,9 +6,9 @@ from typing import Any
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.services.api.errors import from_raft, refused
-from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.errors import Unblocked, from_api
 from mufakat_server.services.redis.hits import Hits
-from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.replies import NO_ARRAY, RedisError, Replies
 from mufakat_server.services.redis.session import SLOW_WORDS_MAX, Session
 from mufakat_server.services.redis.table import Arguments, Command, metric_name_of
 
@@ -26,8 +26,13 @@ class Answering(Hits):
 
     async def _answer(self, session: Session, arguments: Arguments) -> None:
         name, queue, began = metric_name_of(arguments), session.queue, perf_counter()
+        self.last_command = name
         try:
             reply = await self._answer_within_budget(session, arguments)
+        except Unblocked:
+            seconds = perf_counter() - began
+            self._counts.replied(name, NO_ARRAY, seconds)
+            self._reply(session, NO_ARRAY)
         except Exception as error:
             seconds = perf_counter() - began
             self._reply_error(session, name, error, seconds)
@@ -52,6 +57,7 @@ class Answering(Hits):
             self._log_slow_batch(session, batch[: len(outcomes)], seconds)
         for position, outcome in enumerate(outcomes):
             command = batch[position][0]
+            self.last_command = command.name
             if isinstance(outcome, Exception):
                 self._reply_error(session, command.name, outcome, seconds)
                 if session.is_ending:
@@ -86,7 +92,10 @@ class Answering(Hits):
             self._reply(session, from_api(rejection))
 
     def _reply(self, session: Session, reply: Any) -> None:
-        size = self._buffer(reply, session.protocol)
+        # As in Redis, `CLIENT REPLY` does not drop the confirmations of subscriptions.
+        size = 0 if self.dropped_replies and type(reply) is not Replies else self._buffer(reply, session.protocol)
+        if self.dropped_replies:
+            self.dropped_replies -= 1
         self._reserved_bytes = 0
         if self._backlog:
             self._check_overdraft(session)

@@ -29,7 +29,7 @@ from mufakat_server.services.redis.output import HELD_BYTES_MAX
 from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import SINGLE_BYTES_MAX, ProtocolError, Requests
-from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.session import ConnectionMemory, Session
 from mufakat_server.services.redis.table import COMMANDS, Arguments
 
 #: Maximum number of reply bytes that are buffered before they are written.
@@ -169,7 +169,7 @@ class RedisConnection(Answering):
     def on_blocked(self) -> None:
         """Keeps reading during a blocking command, so that `BLPOP` pops nothing for a client that has left."""
         assert self.transport is not None and self.session is not None
-        self._blocked_s = perf_counter()
+        self._blocked_s, self.usage.active_s = perf_counter(), asyncio.get_running_loop().time()
         if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
             self._end_wait()
         elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
@@ -226,6 +226,16 @@ class RedisConnection(Answering):
     def client_name(self) -> str:
         session = self.session
         return "" if session is None else (session.name or session.library.get("LIB-NAME", b"")).decode()
+
+    @property
+    def descriptor(self) -> int:
+        socket = None if self.transport is None else self.transport.get_extra_info("socket")
+        return -1 if socket is None else int(socket.fileno())
+
+    def memory(self) -> ConnectionMemory:
+        output_bytes = self.unsent_bytes() + self._backlog_bytes["reply"] + self._backlog_bytes["shared"]
+        requests = self._requests
+        return ConnectionMemory(requests.unparsed_bytes, requests.returned_bytes, output_bytes, len(self._backlog))
 
     def _next(self) -> Arguments | None:
         """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""

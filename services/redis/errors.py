@@ -42,8 +42,13 @@ CODES = {
 }
 
 _KNOWN_CODES = frozenset(CODES.values()).union(
-    ["BUSYGROUP", "EXECABORT", "NOGROUP", "NOPROTO", "NOQUORUM", "NOSCRIPT", "WRONGPASS", "WRONGTYPE"]
+    ["BUSYGROUP", "BUSYKEY", "EXECABORT", "NOGROUP", "NOPROTO", "NOQUORUM", "NOSCRIPT"],
+    ["UNBLOCKED", "WRONGPASS", "WRONGTYPE"],
 )
+
+
+class Unblocked(Exception):
+    """`CLIENT UNBLOCK` has ended a blocking command. The client gets the reply for a timeout."""
 
 
 def from_api(error: ApiError) -> RedisError:

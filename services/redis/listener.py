@@ -30,6 +30,7 @@ from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel
 from mufakat_server.services.redis.session import Session, Sessions
+from mufakat_server.services.redis.statistics import Statistics
 from mufakat_server.services.redis.subscribers import subscribers_of
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
@@ -81,6 +82,7 @@ class RedisListener:
         context.parts[Watches] = Watches(context.nodes[GROUP])
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[CommandCounts] = CommandCounts(context.metrics)
+        self._statistics = context.parts[Statistics] = Statistics(context, connections_max)
         context.parts[SlowCommands] = SlowCommands()
         self._monitors = Monitors()
         pauses = context.parts[Pauses] = Pauses()
@@ -110,6 +112,7 @@ class RedisListener:
         while True:
             await asyncio.sleep(aligned(CHECK_SECONDS))
             self._registry.send()
+            self._statistics.measure()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())
 
@@ -176,7 +179,9 @@ class RedisListener:
         limits = self.limits
         if len(self._open) > limits.connections_max or self._by_address[address] > limits.connections_per_address_max:
             self.count_refused("too_many_connections")
+            self._statistics.rejected_connections += 1
             raise RedisError("ERR max number of clients reached")
+        self._statistics.accepted_connections += 1
         session = Session(
             RedisCall(self.context, address),
             next(self._ids),

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from inspect import isawaitable
 from operator import itemgetter
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from mufakat_server.common.parsers import Address
 from mufakat_server.common.tokens import Token
@@ -46,10 +46,24 @@ SHOWN_COMMANDS_MAX = 1_000
 _WORDS = itemgetter(1)
 
 
+class ConnectionMemory(NamedTuple):
+    input_bytes: int
+    argument_bytes: int
+    output_bytes: int
+    waiting_replies: int
+
+
 class ClientConnection(Protocol):
     """The part of `services.redis.connection.RedisConnection` that commands use."""
 
     usage: Usage
+    last_command: str
+    dropped_replies: float
+
+    @property
+    def descriptor(self) -> int: ...
+
+    def memory(self) -> ConnectionMemory: ...
 
     def send(self, encoded: bytes) -> None: ...
 
@@ -108,6 +122,11 @@ class Session:
     def is_subscribed(self) -> bool:
         """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
         return self.protocol == 2 and bool(self.subscriptions)
+
+    @property
+    def user(self) -> str:
+        """The name of the token. Without one, Redis's name for its only user."""
+        return "default" if self.call.token is None else self.call.token.name
 
     @property
     def is_authenticated(self) -> bool:
@@ -263,6 +282,7 @@ class Session:
     def reset(self) -> None:
         self.end_transaction()
         self.protocol, self.database, self.name = 2, 0, b""
+        self.connection.dropped_replies = 0
         self.use_token(None)
 
     def end_transaction(self) -> None:

@@ -217,7 +217,7 @@ async def test_state_of_all_redis_clients_is_out_of_reach(site):
     limited = await site.redis(LIMITED_ADMIN)
 
     assert (await limited("script", "flush")).startswith("NOPERM")
-    assert await limited("client", "list") == await limited("client", "info")
+    assert (await limited("client", "list")).count(b"\n") == 1
 
 
 def test_config_show_lists_the_tokens_without_their_secrets(cluster):

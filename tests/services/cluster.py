@@ -82,6 +82,7 @@ class Core:
         self.log = self.leases = self
 
     now_ms = last_time_ms = property(lambda self: self._shared.time_ms)
+    durable_index = property(lambda self: self._shared.index)
     last_index = property(lambda self: self._shared.index + len(self._shared.unapplied))
 
     @property

@@ -15,6 +15,7 @@ from mufakat_server.services.cache.layouts import TIMED_HASH
 from mufakat_server.services.cache.replicated.admission import Usage
 from mufakat_server.services.cache.replicated.chunked_dict import CHUNK_MAX, ChunkedDict
 from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.expiring import ExpiringLines
 from mufakat_server.services.cache.replicated.field_deadlines import FieldDeadlines
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.policies import CATEGORIES, PINNED, Policy
@@ -40,7 +41,7 @@ class _Order(ChunkedDict[Line]):
 class RecentLines:
     """All lines. A line is used when a log entry writes or reads it."""
 
-    __slots__ = ("_orders", "bytes", "field_deadlines", "length", "parts", "pinned", "usage")
+    __slots__ = ("_orders", "bytes", "expiring", "field_deadlines", "length", "parts", "pinned", "usage")
 
     def __init__(self) -> None:
         #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
@@ -50,6 +51,7 @@ class RecentLines:
         self._orders = [_Order() for _ in CATEGORIES]
         self.usage = Usage()
         self.field_deadlines = FieldDeadlines()
+        self.expiring = ExpiringLines()
         self.length = 0
         #: What all lines count against the limit `bytes_max`.
         self.bytes = 0
@@ -67,6 +69,8 @@ class RecentLines:
                 self.bytes += growth
             if category >= PINNED and line.version != before.version:
                 del self.pinned[key]
+            if before.expires_at is not None:
+                self.expiring.add(before, before.expires_at, -1)
             if type(before.value) is Collection and before.value.kind == TIMED_HASH:
                 self.field_deadlines.remove(key, before.value)
         else:
@@ -75,6 +79,8 @@ class RecentLines:
             self._orders[category].add(line.touched, key, line)
             self.bytes += self.usage.add(line)
             self.length += 1
+        if line.expires_at is not None:
+            self.expiring.add(line, line.expires_at, 1)
         (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key] = line
         if type(line.value) is Collection and line.value.kind == TIMED_HASH:
             self.field_deadlines.add(key, line.value)
@@ -85,6 +91,8 @@ class RecentLines:
         self._orders[category].discard(line.touched, key)
         self.bytes += self.usage.add(line, -1)
         self.length -= 1
+        if line.expires_at is not None:
+            self.expiring.add(line, line.expires_at, -1)
         if type(line.value) is Collection and line.value.kind == TIMED_HASH:
             self.field_deadlines.remove(key, line.value)
 

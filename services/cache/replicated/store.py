@@ -461,6 +461,10 @@ class LineStore:
         """Counts the keys from `first` up to `end`. May include dead lines."""
         return self._keys.rank(end) - self._keys.rank(first)
 
+    def expiring(self, database: int, now_ms: int) -> tuple[int, int]:
+        """Counts the lines with an expiry in a Redis database, even dead ones. Also returns their mean TTL."""
+        return self._lines.expiring.of(database, now_ms, self.outages_ms)
+
     def fill_lease(self, key: str) -> FillLease | None:
         return self._fill_leases.of(key, self._time_ms)
 

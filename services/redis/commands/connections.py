@@ -1,10 +1,12 @@
 """Implements the commands that set up a connection, such as `HELLO`, `AUTH` and `SELECT`."""
 
+import asyncio
 from typing import Any
 
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.commands.clients import checked_name
+from mufakat_server.services.redis.errors import check_subcommand, help_of
 from mufakat_server.services.redis.numbers import at_least, database_of, integer
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
 from mufakat_server.services.redis.sentinel import Sentinel
@@ -12,6 +14,10 @@ from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
 
+#: `WAITAOF` checks at this interval whether this node's disk has caught up with those of the majority.
+DURABLE_POLL_S = 0.005
+
+_ACL = {b"HELP": 2, b"WHOAMI": 2}
 _WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 #: Do not change or extend this text: redis-py recognizes the error by comparing the whole message.
 _NO_PASSWORD = (
@@ -62,6 +68,33 @@ def wait(session: Session, arguments: Arguments) -> Any:
     integer(arguments[1])
     at_least(0, arguments[2], "timeout is negative or not an integer")
     return len(session.call.node().status().core.voters) // 2
+
+
+@connection("waitaof", 4)
+async def wait_for_disks(session: Session, arguments: Arguments) -> Any:
+    """Works like `WAIT`, because the majority has each write on disk. This node may be outside that majority, so
+    the command waits for the local disk if the client asks for it."""
+    if (needs_local := integer(arguments[1])) not in (0, 1):
+        raise RedisError("ERR value is out of range, value must between 0 and 1")
+    at_least(0, arguments[2], "value is out of range, must be positive")
+    if (timeout_ms := integer(arguments[3], "timeout is not an integer or out of range")) < 0:
+        raise RedisError("ERR timeout is negative")
+    call, node, clock = session.call, session.call.node(), asyncio.get_running_loop().time
+    deadline_s = clock() + (timeout_ms / 1000 or float("inf"))
+    await call.linearizable()
+    index = node.applier.applied_index
+    while needs_local and node.core.log.durable_index < index and clock() < deadline_s:
+        if node.closed is not None or call.is_gone or session.is_ending:
+            break
+        await asyncio.sleep(DURABLE_POLL_S)
+    return [int(node.core.log.durable_index >= index), len(node.status().core.voters) // 2]
+
+
+@connection("acl", -2)
+def acl(session: Session, arguments: Arguments) -> Any:
+    """Access tokens take the place of Redis's users, so the other subcommands do not exist."""
+    check_subcommand(arguments, _ACL)
+    return help_of("ACL", _ACL) if arguments[1].upper() == b"HELP" else session.user.encode()
 
 
 @connection("auth", -2, right="public")

@@ -5,29 +5,12 @@ from typing import Any
 from mufakat_server.services.node.slow_commands import SlowCommands
 from mufakat_server.services.redis.errors import check_subcommand, help_of, misused_subcommand
 from mufakat_server.services.redis.monitors import MONITORS_MAX
-from mufakat_server.services.redis.numbers import NUMBER_MAX, at_least, integer
+from mufakat_server.services.redis.numbers import at_least
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments, connection
 
-#: The parameters of `CONFIG` for the slow log, with their lowest values.
-SLOWLOG_PARAMETERS = {"slowlog-log-slower-than": -1, "slowlog-max-len": 0}
-
 _SLOWLOG = {b"GET": -2, b"HELP": 2, b"LEN": 2, b"RESET": 2}
-
-
-def slowlog_parameters(session: Session) -> dict[str, str]:
-    slow: SlowCommands = session.call.context.parts[SlowCommands]
-    return {"slowlog-log-slower-than": str(slow.threshold_us), "slowlog-max-len": str(slow.entries_max)}
-
-
-def set_slowlog_parameter(session: Session, name: str, value: bytes) -> None:
-    slow: SlowCommands = session.call.context.parts[SlowCommands]
-    failed, lowest = f"CONFIG SET failed (possibly related to argument '{name}') - argument", SLOWLOG_PARAMETERS[name]
-    number = integer(value, f"{failed} couldn't be parsed into an integer")
-    if number < lowest:
-        raise RedisError(f"ERR {failed} must be between {lowest} and {NUMBER_MAX} inclusive")
-    (slow.set_entries_max if name == "slowlog-max-len" else slow.set_threshold)(number)
 
 
 @connection("slowlog", -2)

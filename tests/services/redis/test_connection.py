@@ -1,6 +1,7 @@
 """Tests Redis connections: the order of replies, connection limits and protection against misbehaving clients."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -159,10 +160,9 @@ async def test_client_list_shows_the_open_connections_of_the_node(redis, client)
 async def test_client_list_filters_by_type(redis, client):
     subscriber = await redis.connect()
     await subscriber("SUBSCRIBE", "news")
-    own = await client("CLIENT", "INFO")
 
-    assert await client("CLIENT", "LIST", "TYPE", "normal") == own
-    assert own + await client("CLIENT", "LIST", "TYPE", "pubsub") == await client("CLIENT", "LIST") != own
+    for kind, number in (("normal", b"1"), ("pubsub", b"2")):
+        assert re.findall(rb"\bid=(\d+)", await client("CLIENT", "LIST", "TYPE", kind)) == [number]
     assert await client("CLIENT", "LIST", "TYPE", "replica") == b""
     assert await client("CLIENT", "LIST", "TYPE", "x") == "ERR Unknown client type 'x'"
     assert await client("CLIENT", "LIST", "TYPE") == "ERR syntax error"
