@@ -48,6 +48,10 @@ class ByStream(list[tuple[bytes, Any]]):
     """A map from streams to their entries. RESP2 encodes it as an array of pairs."""
 
 
+class Coordinate(float):
+    """A double that is printed with up to 17 digits after the decimal point, and never with an exponent."""
+
+
 #: The Redis version that this server reports. Clients use it to decide which commands they can send.
 REDIS_VERSION = "7.4.0"
 
@@ -145,7 +149,7 @@ def _scalar(reply: Any, protocol: int) -> bytes:
     if isinstance(reply, str):
         return b"+%b\r\n" % reply.encode()
     if isinstance(reply, float):
-        text = double_text(reply)
+        text = (b"%.17f" % reply).rstrip(b"0").rstrip(b".") if type(reply) is Coordinate else double_text(reply)
         return b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text)
     assert isinstance(reply, RedisError), f"cannot encode a {type(reply)}"
     # An error reply must not contain line breaks.

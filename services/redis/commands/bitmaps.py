@@ -68,7 +68,7 @@ class Bitmap(Container):
         pages = self.load(first, -(-stop // BITMAP_PAGE_BYTES))[1]
         return b"".join(pages)[skipped : skipped + stop - start].ljust(stop - start, b"\0")
 
-    def _write(self, start: int, piece: bytes) -> None:
+    def write(self, start: int, piece: bytes) -> None:
         """Overwrites a range of bytes. The string grows if necessary."""
         stop = start + len(piece)
         if stop > self.length:
@@ -92,7 +92,7 @@ class Bitmap(Container):
     def set_bits(self, offset: int, width: int, number: int) -> None:
         end = offset + width
         old, mask = self.get(offset // 8, -(-end // 8)), (1 << width) - 1 << -end % 8
-        self._write(offset // 8, (int.from_bytes(old) & ~mask | number << -end % 8 & mask).to_bytes(len(old)))
+        self.write(offset // 8, (int.from_bytes(old) & ~mask | number << -end % 8 & mask).to_bytes(len(old)))
 
     def pieces(self, start: int, stop: int) -> Iterator[tuple[int, int, int]]:
         """Splits a range of bits. Yields (bit offset, bit count, the bits as an integer)."""

@@ -86,4 +86,25 @@ def bitmaps(n):
     yield "GETRANGE", "c", 7, -7
 
 
-SCENARIOS = hashes, sets, sorted_sets, lists, streams, bitmaps
+def hyperloglogs(n):
+    yield "PFADD", "a", *names(n)
+    yield "PFADD", "b", b"long" * 10 * n, *names(n // 2, 2 * n)
+    yield "PFMERGE", "c", *["a", "b"] * (n // 100)
+    yield "PFCOUNT", *["a", "c"] * (n // 100)
+
+
+def positions(n):
+    yield "GEOADD", "g", *chain.from_iterable((at * 7919 % n / n, at / n, b"member:%d" % at) for at in range(n))
+    yield "GEOHASH", "g", *names(n)
+    yield "GEOSEARCH", "g", "FROMLONLAT", 0.3, 0.4, "BYRADIUS", 90, "km", "DESC", "WITHDIST", "WITHCOORD"
+    yield "GEOSEARCHSTORE", "near", "g", "FROMMEMBER", "member:1", "BYBOX", 150, 200, "km"
+
+
+def subsequences(n):
+    yield "MSET", "long", b"abc" * 12 * n, "short", "cbxa"
+    yield "LCS", "short", "long", "IDX"
+    yield "SET", "long", b"abc" * n
+    yield "LCS", "long", "short", "IDX"
+
+
+SCENARIOS = hashes, sets, sorted_sets, lists, streams, bitmaps, hyperloglogs, positions, subsequences

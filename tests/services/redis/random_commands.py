@@ -31,6 +31,11 @@ KEYS = {
     "stream": (b"x", b"x\xc3"),
 }
 ALL_KEYS = (*(key for keys in KEYS.values() for key in keys), b"other")
+#: Only their own commands use these keys. The header of a HyperLogLog differs, and so does the position of a score
+#: that is not a geohash.
+OWN_KEYS = {"hll": (b"p", b"p:1", b"p\xff"), "geo": (b"geo", b"geo\0")}
+#: Random points are near these places: a city, the corner of four large cells, the date line, and both poles.
+PLACES = ((13.4, 52.5), (13.4, 52.5), (0, 0), (180, -17), (-70, 81), (100, -70))
 
 
 def _words(usual: str, rare: str = "") -> list[bytes]:
@@ -54,6 +59,7 @@ WORDS = {
     # Redis overflows on the extreme integers in these places.
     "tally": _words("0 1 2 3 10 150", "-1 -2"),
     "operand": _words("0 1 -1 3 -3 100 -200 70000", "MAX 1.5"),
+    "place": _words("0 0 1 2 -1 -1 -2 -3 5 -100 100 250"),
     "rank": _words("1 2 3 -1 -2", "0 MAX"),
     "score": _words("0 1 1 2 3 -1 1.5 0.1 1e3", "inf -inf +inf nan -0 1e100 1e-7 1e999 .5 1_0 MAX"),
     "weight": _words("1 2 -1 0 0.5", "inf -inf nan"),
@@ -74,6 +80,11 @@ WORDS = {
     # A test takes much less time than the differences between these durations.
     "idle": _words("0 0 0 1000000", "-1 9000000"),
     "channel": _words("news n\xff other"),
+    "unit": _words("km km km KM mi m ft", "yd"),
+    "reach": _words("1 30 100 250.5 700 3000 12000", "0 -1 1e5 1e9 inf"),
+    "order": _words("ASC DESC"),
+    "detail": _words("WITHDIST WITHHASH WITHCOORD"),
+    "phrase": _words("ohmytext mynewtext abcabcabba cbabacabc aaaa a _ \xff\0a " + "abcde" * 30 + " " + "badce" * 9),
     "junk": _words("x _ -1 1x 99999999999999999999"),
 }  # fmt: skip
 
@@ -94,6 +105,8 @@ FAMILIES = {
         INCRBY|DECRBY string integer
         RPUSH sorted a ; INCRBYFLOAT float|float|sorted fraction
         SET sum value ; INCRBYFLOAT sum step
+        MSET string phrase string phrase ; LCS string string [LEN|IDX|IDX] [MINMATCHLEN,tally] [WITHMATCHLEN]
+        LCS string string [LEN|IDX|WITHMATCHLEN]... [MINMATCHLEN,integer]
         ECHO|PING value
         NOSUCH [value] [value]
     """,
@@ -107,6 +120,30 @@ FAMILIES = {
         BITFIELD string [OVERFLOW,WRAP|OVERFLOW,SAT|OVERFLOW,FAIL] SET,width,position,operand|GET,width,position...
         BITFIELD string [OVERFLOW,WRAP|OVERFLOW,SAT|OVERFLOW,FAIL] INCRBY,width,position,integer...
         BITFIELD_RO string [GET,width,position|GET,width,position|SET,width,position,1|OVERFLOW,SAT]...
+    """,
+    "hyperloglog": """
+        DEL hll ; PFADD =hll element......
+        PFADD hll [member|value|element]...
+        PFADD hll element...... element...... ; PFCOUNT =hll
+        PFCOUNT hll...
+        PFMERGE hll... ; PFCOUNT hll
+        EXPIRE hll seconds ; PFADD,=hll,element|PFMERGE,=hll ; TTL|TYPE =hll
+        SET text value ; PFADD,text,a|PFCOUNT,text|PFCOUNT,hll,text|PFMERGE,hll,text|PFMERGE,text|PFCOUNT,hash
+    """,
+    "geo": """
+        GEOADD geo point,many...... point,member... point,member... point,member...
+        GEOADD geo [NX|XX|CH]... point,member...
+        GEOPOS|GEOHASH geo [member|many]...
+        GEODIST geo member member [unit]
+        GEOSEARCH geo FROMMEMBER,member|FROMLONLAT,point BYRADIUS,reach,unit|BYBOX,reach,reach,unit [order|detail]...
+        GEOSEARCH geo [FROMMEMBER,member|FROMLONLAT,point]... [BYRADIUS,reach,unit|BYBOX,reach,reach,unit|ANY]...
+        GEOSEARCH geo FROMLONLAT point BYBOX reach reach unit [order] COUNT count [ANY] [detail|STOREDIST]
+        GEOSEARCHSTORE geo geo FROMLONLAT point BYRADIUS reach unit [order] [COUNT,count|detail] ; ZCARD geo
+        GEOSEARCHSTORE near geo FROMMEMBER member BYBOX reach reach km STOREDIST ; ZRANGE near 0 -1 ; DEL near
+        GEORADIUS|GEORADIUS_RO geo point reach unit [order|detail|COUNT,count|COUNT,count,ANY]... [STORE,geo]
+        GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO geo member reach unit [order|detail|COUNT,count]...
+        GEORADIUSBYMEMBER geo member reach unit STORE,near|STOREDIST,near... ; ZRANGE near 0 -1 ; DEL near
+        SET text a ; GEOPOS,text|GEODIST,text,a,b|GEOADD,text,point,a|GEORADIUS,text|GEORADIUS,missing,point,1,m
     """,
     "hash": """
         DEL hash ; HSET =hash many,value...... member,value... member,digits...
@@ -130,7 +167,7 @@ FAMILIES = {
         LLEN list
         LINDEX list index
         LRANGE|LRANGE|LTRIM list index index
-        LSET list index member
+        LSET list place member
         LINSERT list BEFORE|AFTER member member
         LREM list index member
         LPOS list member [RANK,rank] [COUNT,count] [MAXLEN,count]
@@ -312,9 +349,19 @@ class Generator:
                 for name in random.choice(bare.strip("[]").split("|")).split(","):
                     if name.endswith("#") and name != "#":
                         words += [self._word(name[:-1]) for _ in range(int(self._last["n"]))]
+                    elif name == "point":
+                        words += self._point()
                     else:
                         words.append(self._word(name))
         return words
+
+    def _point(self) -> Words:
+        """Returns a longitude and a latitude. Points differ, because the order of equal distances is undefined."""
+        random = self._random
+        spread = random.choice([0.01, 1, 4])
+        center = (179, 85) if random.random() < 0.002 else random.choice(PLACES)
+        longitude, latitude = (each + random.uniform(-spread, spread) for each in center)
+        return [Kept(b"%.7f" % ((longitude + 180) % 360 - 180)), Kept(b"%.7f" % latitude)]
 
     def _word(self, name: str) -> bytes:
         if name[0] == "=" and name[1:]:
@@ -330,6 +377,10 @@ class Generator:
                 return (Kept if name in ("fraction", "step") else bytes)(random.choice(WORDS[name]))
             case _ if name in KEYS or name == "key":
                 return Kept(random.choice(ALL_KEYS if is_rare or name == "key" else KEYS[name]))
+            case _ if name in OWN_KEYS:
+                return Kept(random.choice(OWN_KEYS[name]))
+            case "element":
+                return random.randbytes(random.randrange(20))
             case "scored":
                 return self._new_word(random.choice(["zset", "zset", "set"]))
             case "n":

@@ -13,10 +13,11 @@ from random import Random
 
 import pytest
 
+from mufakat_server.services.redis import hyperloglog
 from mufakat_server.services.redis.table import COMMANDS
 from tests.services.redis.random_commands import Damaged, Generator
 from tests.services.redis.tools import RedisClient, Refused
-from tests.services.tiers import needs_redis, seeds
+from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
 BATCHES = 600
 #: The two servers run a command at slightly different times.
@@ -44,13 +45,13 @@ CONTENTS = {
 
 
 @asynccontextmanager
-async def redis_server(folder):
+async def redis_server(folder, program="redis-server"):
     """Starts a Redis server and yields a function that connects to it."""
     path, clients = str(folder / "redis"), []
     options = ("--port", "0", "--unixsocket", path, "--save", "", "--dir", str(folder), *SETTINGS.split())
     # `SORT ALPHA` follows the locale.
     process = await asyncio.create_subprocess_exec(
-        "redis-server", *options, stdout=asyncio.subprocess.PIPE, env={**os.environ, "LC_ALL": "C"}
+        program, *options, stdout=asyncio.subprocess.PIPE, env={**os.environ, "LC_ALL": "C"}
     )
 
     async def connect():
@@ -123,7 +124,12 @@ def normalized(words, reply, is_expected):
         text = " ".join(re.sub("\0[^']*", "", reply).split())
         # The cluster adds its own limit to this error.
         text = re.sub(r"(?<=\(proto-max-bulk-len\)) with .*?\)", "", text)
+        # A script passes the name of a command in upper case.
+        text = text.replace("for geosearch", "for GEOSEARCH").replace("GEOSEARCHstore", "GEOSEARCHSTORE")
         reply = Refused(text.replace("timeout is out of range", "timeout is negative"))
+    if isinstance(reply, bytes) and reply.startswith(b"HYLL"):
+        # Only Redis caches the count in the header, and equal registers have several sparse encodings.
+        return hyperloglog.decode(reply)
     if name in (b"OBJECT", b"MEMORY") and isinstance(reply, bytes | int):
         # Encodings, reference counts, idle times and sizes describe the server's memory.
         return type(reply)
@@ -274,9 +280,15 @@ async def compare(seed, connect_ours, connect_theirs, before_batch):
     return len(history)
 
 
-@needs_redis
+@pytest.mark.parametrize(
+    "program",
+    [
+        pytest.param("redis-server", id="installed", marks=needs_redis),
+        pytest.param(REDIS_7_4, id="7.4", marks=needs_redis_7_4),
+    ],
+)
 @seeds(2, nightly=40)
-async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
+async def test_a_cluster_replies_like_redis(redis, tmp_path, seed, program):
     log, nodes = redis.cluster.log, cycle(redis.ports)
 
     def follow_the_clock():
@@ -284,7 +296,7 @@ async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
         assert list(log.nodes[0].machine.inner.snapshot()) == list(log.nodes[1].machine.inner.snapshot())
         log.advance(int(time.monotonic() * 1000 - start_ms) - log.time_ms)
 
-    async with redis_server(tmp_path) as connect:
+    async with redis_server(tmp_path, program) as connect:
         start_ms = time.monotonic() * 1000 - log.time_ms
         assert await compare(seed, lambda: redis.connect(next(nodes)), connect, follow_the_clock) > BATCHES
 

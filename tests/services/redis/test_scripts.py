@@ -76,7 +76,7 @@ REPLIES = {
 
 #: Maps a failing script to the start of its error message.
 REFUSALS = {
-    "return redis.call('pfadd', 'seen', 1)": "ERR Unknown Redis command called from script. HyperLogLogs",
+    "return redis.call('json.get', 'seen')": "ERR Unknown Redis command called from script. The JSON module",
     "return redis.call('nosuch')": "ERR Unknown Redis command called from script",
     "return 1 +": "ERR Error compiling script (new function): user_script:1: unexpected symbol near '<eof>'",
     "local x = nil; return x.y": "ERR user_script:1: attempt to index local 'x' (a nil value)",
