@@ -12,7 +12,9 @@
 """
 
 from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from itertools import chain, islice
+from math import isfinite
 from typing import Any
 
 
@@ -71,7 +73,15 @@ _RESP3_TYPES: dict[type, bytes] = {Push: b">", Members: b"~"}
 
 
 def double_text(number: float) -> bytes:
-    return b"%.17g" % number
+    """Returns the shortest text that identifies the number, in the notation of Redis 7.4."""
+    if not isfinite(number) or (number.is_integer() and abs(number) <= 1 << 62):
+        return b"%.0f" % number
+    text = repr(number)
+    if 0.001 <= abs(number) < 10_000:
+        return text.encode()
+    exact = Decimal(text).normalize()
+    last_digit_power = exact.adjusted() + 1 - len(exact.as_tuple().digits)
+    return format(exact, "f" if -7 < last_digit_power < 8 else "e").encode()
 
 
 def encode(reply: Any, protocol: int) -> bytes:
