@@ -17,6 +17,7 @@ from mufakat_server.services.redis.key_events import flags_of, text_of_flags
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.statistics import Statistics
 from mufakat_server.services.redis.table import Arguments, connection
 from mufakat_server.services.redis.values import NUMBER_MAX, NUMBER_MIN, whole_number
 
@@ -115,6 +116,7 @@ _PARAMETERS = {
     "notify-keyspace-events": Parameter(
         lambda session: text_of_flags(_store(session).key_events), flags_of, _set_key_events
     ),
+    "maxclients": Parameter(lambda session: session.call.context.parts[Statistics].clients_max),
     "maxmemory": Parameter(lambda session: _store(session).limits.in_force["bytes_max"]),
     "maxmemory-policy": Parameter(lambda session: _store(session).policy.name, _policy, _set_policy),
     "slowlog-log-slower-than": Parameter(
@@ -147,6 +149,10 @@ def config(session: Session, arguments: Arguments) -> Any:
             if parameter.get is not None and any(pattern.fullmatch(name.encode()) for pattern in patterns)
         }
     if subcommand == b"RESETSTAT":
+        # Older releases reply `OK` to every role, so other clients get no error.
+        if _is_admin(session):
+            with session.administering(arguments):
+                session.call.context.parts[Statistics].reset()
         return OK
     if subcommand == b"HELP":
         return help_of("CONFIG", _CONFIG_SUBCOMMANDS)

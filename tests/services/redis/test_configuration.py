@@ -42,3 +42,16 @@ async def test_the_slow_log_is_configured_for_one_node(client, other):
     assert await client("CONFIG", "GET", "slowlog-*") == [b"slowlog-log-slower-than", b"-1", b"slowlog-max-len", b"7"]
     assert (await other("CONFIG", "GET", "slowlog-max-len"))[1] != b"7"
     assert "must be between 0 and" in await client("CONFIG", "SET", "slowlog-max-len", -1)
+
+
+async def test_resetstat_resets_the_counters_of_info(client):
+    await client("SET", "a", 1)
+    assert b"cmdstat_set" in await client("INFO", "commandstats")
+
+    assert await client("CONFIG", "RESETSTAT") == "OK"
+
+    assert b"cmdstat_set" not in await client("INFO", "commandstats")
+
+
+async def test_maxclients_is_the_limit_of_the_listener(client):
+    assert await client("CONFIG", "GET", "maxclients") == [b"maxclients", b"100"]
