@@ -10,6 +10,7 @@ from mufakat_server.services.redis.channels import NAMES_PER_TURN, SENTINEL_CHAN
 from mufakat_server.services.redis.containers import matches
 from mufakat_server.services.redis.deliveries import KEY_EVENTS_PREFIX
 from mufakat_server.services.redis.errors import misused_subcommand
+from mufakat_server.services.redis.redirection import INVALIDATIONS
 from mufakat_server.services.redis.replies import Push, RedisError, Replies, encode
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges
@@ -50,8 +51,9 @@ def subscribe(session: Session, arguments: Arguments) -> Any:
 def _subscribe(session: Session, word: bytes, names: Arguments) -> Replies:
     kind, parts = _KINDS[word], session.call.context.parts
     for name in names:
-        # Check access to the channel. For patterns and keyspace notifications, access is checked per message.
-        if kind != PATTERN and not is_local(kind, name) and not name.startswith(KEY_EVENTS_PREFIX):
+        # For patterns, invalidations and keyspace notifications, access is checked per message.
+        is_filtered = kind == PATTERN or name == INVALIDATIONS or name.startswith(KEY_EVENTS_PREFIX)
+        if not is_filtered and not is_local(kind, name):
             session.call.check_key(name)
     count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
     parts[Channels].add(session, kind, names)
