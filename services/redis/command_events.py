@@ -28,7 +28,7 @@ class _Outcome:
     def __init__(self, staged: StagedChanges, words: Arguments, reply: Any) -> None:
         self.staged, self.words, self.reply = staged, words, reply
         #: The changed keys in the order of their first change, each with its staged change before the command.
-        self.changed = staged.latest_changes()
+        self.changed = staged.take_own_changes()
 
     def name(self, position: int) -> str:
         return self.staged.name(self.words[position])
@@ -104,7 +104,7 @@ def _getex(outcome: _Outcome) -> None:
 
 def _transfer(source_event: bytes, destination_event: bytes, outcome: _Outcome) -> None:
     """For a command that writes a whole key. As in Redis, that key counts as new even if it replaces another."""
-    destination, *sources = outcome.changed
+    destination, *sources = sorted(outcome.changed, key=lambda name: outcome.after(name) is None)
     if outcome.after(destination) is None:
         _store(b"", outcome)
         return
@@ -204,7 +204,7 @@ _OTHERS: dict[bytes, _Rule] = {
     b"rename renamenx": partial(_transfer, b"rename_from", b"rename_to"),
     b"move": partial(_transfer, b"move_from", b"move_to"),
     b"copy": partial(_transfer, b"", b"copy_to"),
-    b"restore": partial(_transfer, b"", b"restore"),
+    b"restore restore-asking": partial(_transfer, b"", b"restore"),
     b"set": _set,
     b"mset msetnx": _mset,
     b"getex": _getex,

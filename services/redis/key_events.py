@@ -71,9 +71,8 @@ def add_deletion(staged: StagedChanges, name: str) -> None:
         add_event(staged, b"del", name)
 
 
-def announce(staged: StagedChanges, event: bytes, key: bytes) -> None:
-    """Adds an event for a change of an existing key, and `del` if that change has removed the key. Call this only
-    if `staged.key_events` is set. The commands of clients get their events in `services.redis.command_events`."""
-    name = staged.name(key)
-    add_event(staged, event, name)
+def announce_expired_fields(staged: StagedChanges, name: str) -> None:
+    """Adds the events for a hash whose due fields were just removed. Any command that reads the hash may do that."""
+    add_event(staged, b"hexpired", name)
     add_deletion(staged, name)
+    staged.expired_fields[name] = staged.changes[name]

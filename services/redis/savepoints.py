@@ -1,6 +1,7 @@
 """Records the changes of a batch of Redis commands, so that the current command or a part of it can be undone."""
 
-from collections.abc import Callable, KeysView, Mapping
+from collections.abc import Callable, KeysView
+from typing import Any
 
 from mufakat_server.services.cache.reading import Row
 from mufakat_server.services.cache.replicated.commands import MOVED, Message
@@ -13,10 +14,18 @@ Mark = tuple[int, int, int]
 class Savepoints:
     """The undo log of `services.redis.staging.StagedChanges`."""
 
-    __slots__ = ("_changes_count", "_messages_before", "_undo_log", "changes", "key_events", "messages", "peek")
+    __slots__ = (
+        "_changes_count", "_messages_before", "_undo_log", "changes", "expired_fields", "key_events", "messages",
+        "on_fields_expired", "peek",
+    )  # fmt: skip
 
-    #: Returns the stored row of a key. The commit does not depend on that read. Set only together with `key_events`.
+    # These three attributes exist only if `key_events` is set.
+    #: Returns the stored row of a key. The commit does not depend on that read.
     peek: Callable[[str], Row | None]
+    #: Called with this object and a key, after the due fields of that hash were removed.
+    on_fields_expired: Callable[[Any, str], None]
+    #: The changes that have removed due fields. They do not count as changes by the current command.
+    expired_fields: dict[str, StagedChange]
 
     def __init__(self) -> None:
         #: Changes of all commands, by key.
@@ -43,9 +52,16 @@ class Savepoints:
             self._close(1)
         return self._undo_log[0].keys()
 
-    def latest_changes(self) -> Mapping[str, StagedChange | None]:
-        """Returns the keys that were changed since the last savepoint, each with its previous change."""
-        return self._undo_log[-1]
+    def take_own_changes(self) -> dict[str, StagedChange | None]:
+        """Returns the keys that a command has changed since the last savepoint, each with its previous change."""
+        changed = self._undo_log[-1].copy() if self.expired_fields else self._undo_log[-1]
+        while self.expired_fields:
+            name, change = self.expired_fields.popitem()
+            if name in changed:
+                changed[name] = change
+                if self.changes[name] is change:
+                    del changed[name]
+        return changed
 
     def maybe_silence_deletion(self, name: str) -> bool:
         """Keeps the nodes from deriving the notification `del` from the latest change of a key. Returns whether they

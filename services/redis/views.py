@@ -9,6 +9,7 @@ from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.scripts import Scripts
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.cached_key import CachedKey
+from mufakat_server.services.redis.key_events import announce_expired_fields
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staging import StagedChanges
 
@@ -54,4 +55,5 @@ class Views:
         )
         if store.key_events:
             staged.key_events, staged.peek = store.key_events, find
+            staged.on_fields_expired, staged.expired_fields = announce_expired_fields, {}
         return staged
