@@ -28,17 +28,18 @@ class Answering(Hits):
         name, queue, began = metric_name_of(arguments), session.queue, perf_counter()
         self.last_command = name
         try:
-            reply = await self._answer_within_budget(session, arguments)
-        except Unblocked:
-            seconds = perf_counter() - began
-            self._counts.replied(name, NO_ARRAY, seconds)
-            self._reply(session, NO_ARRAY)
+            try:
+                reply = await self._answer_within_budget(session, arguments)
+            except Unblocked:
+                reply = NO_ARRAY
         except Exception as error:
             seconds = perf_counter() - began
             self._reply_error(session, name, error, seconds)
         else:
             seconds = perf_counter() - began
             self._counts.replied(name, reply, seconds)
+            if self._blocked_s:
+                self._counts.waited(name, began + seconds - self._blocked_s)
             self._reply(session, reply)
         if self._blocked_s:
             seconds, self._blocked_s = self._blocked_s - began, 0.0

@@ -58,6 +58,10 @@ class CommandCounts:
             self._others["failed_calls", name] += 1
             self._count_call(name, seconds)
 
+    def waited(self, name: str, seconds: float) -> None:
+        """Excludes the time that a blocking command has waited for data from its duration in `INFO`."""
+        self._others["usec", name] -= int(seconds * 1e6)
+
     def count(self) -> int:
         """Returns the number of commands that have run."""
         return self._others["total_commands_processed", ""] + sum(sum(each.counts) for each in self._done.values())

@@ -28,7 +28,7 @@ from mufakat_server.services.redis.monitors import Monitors
 from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
-from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel
+from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel, run_id
 from mufakat_server.services.redis.session import Session, Sessions
 from mufakat_server.services.redis.statistics import Statistics
 from mufakat_server.services.redis.subscribers import subscribers_of
@@ -91,7 +91,8 @@ class RedisListener:
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
-        self._ids = count(1)
+        # Each node has its own range, so that a client id which is sent to the wrong node names no client there.
+        self._ids = count(1 + int(run_id(context.node_id)[:7], 16))
         self._is_leaving = self._is_closed = False
         self._progress: dict[RedisConnection, Progress] = {}
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])

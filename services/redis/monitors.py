@@ -33,9 +33,8 @@ class Monitor(Protocol):
 class Monitors(dict[Monitor, RedisCall]):
     """The monitors of this node. Callers skip `show` while there are none."""
 
-    def show(self, sender: RedisCall, address: str, database: int, words: list[bytes]) -> None:
-        if words[0].upper() in _HIDDEN:
-            return
+    def show(self, sender: RedisCall, address: str, database: int, words: list[bytes]) -> int:
+        """Sends one command, and returns the length of its line as a measure of the work."""
         context = sender.context
         shown = shortened(words, context.tokens, words_max=WORDS_MAX, word_bytes_max=WORD_BYTES_MAX)
         quoted = '" "'.join(word.decode("latin-1").translate(_ESCAPES) for word in shown)
@@ -46,5 +45,6 @@ class Monitors(dict[Monitor, RedisCall]):
                 log.warning("a Redis monitor reads too slowly", address=viewer.asked_from)
                 del self[monitor]
                 monitor.abort()
-            elif viewer is not sender and may_see(viewer.token, sender.token):
+            elif viewer is not sender and may_see(viewer.token, sender.token) and words[0].upper() not in _HIDDEN:
                 monitor.send(line)
+        return len(line)

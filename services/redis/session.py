@@ -41,8 +41,8 @@ _WHILE_SUBSCRIBED = frozenset(
 )
 #: The slow log truncates a command to these sizes, as in Redis.
 SLOW_WORDS_MAX, SLOW_WORD_BYTES_MAX = 32, 128
-#: Monitors get at most this many commands of a transaction, because showing more would block the node.
-SHOWN_COMMANDS_MAX = 1_000
+#: Monitors get only the first commands of a transaction, up to this much output. More would block the node.
+SHOWN_BYTES_MAX = 256 << 10
 _WORDS = itemgetter(1)
 
 
@@ -259,8 +259,11 @@ class Session:
 
     def show(self, commands: list[tuple[Command, Arguments]]) -> None:
         """Sends commands of this client to the monitors. Of a large transaction, sends only the beginning."""
-        for _, words in commands[:SHOWN_COMMANDS_MAX]:
-            self.monitors.show(self.call, self.connection.usage.address, self.database, words)
+        address, size = self.connection.usage.address, 0
+        for _, words in commands:
+            size += self.monitors.show(self.call, address, self.database, words)
+            if size > SHOWN_BYTES_MAX:
+                return
 
     def log_slow(self, words: Arguments, seconds: float) -> None:
         context = self.call.context

@@ -7,7 +7,7 @@ from typing import Any
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
 from mufakat_server.services.node.slow_commands import may_see
-from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS
+from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, redirection
 from mufakat_server.services.redis.errors import (
     Unblocked,
     check_subcommand,
@@ -190,6 +190,6 @@ def _described(session: Session, viewer: Session) -> bytes:
         f"watch={0 if session.watch is None else len(session.watch.versions)} qbuf={memory.input_bytes} qbuf-free=0 "
         f"argv-mem={memory.argument_bytes} multi-mem={queued_bytes} obl=0 oll={memory.waiting_replies} "
         f"omem={memory.output_bytes} tot-mem={total_bytes} events={'rw' if memory.output_bytes else 'r'} "
-        f"cmd={link.last_command} user={session.user} redir={TRACKING_SUBCOMMANDS[b'GETREDIR'](session, [])} "
+        f"cmd={link.last_command} user={session.user} redir={redirection(session, [])} "
         f"resp={session.protocol} lib-name={library} lib-ver={version}\n"
     ).encode()

@@ -4,12 +4,12 @@ import asyncio
 from typing import Any
 
 from mufakat_server.services.redis.channels import Channels
-from mufakat_server.services.redis.commands.client_tracking import forget
+from mufakat_server.services.redis.commands.client_tracking import forget, on_resp2
 from mufakat_server.services.redis.commands.clients import checked_name
+from mufakat_server.services.redis.commands.discovery import is_master_for
 from mufakat_server.services.redis.errors import check_subcommand, help_of
 from mufakat_server.services.redis.numbers import at_least, database_of, integer
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
-from mufakat_server.services.redis.sentinel import Sentinel
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
@@ -144,13 +144,13 @@ def hello(session: Session, arguments: Arguments) -> Any:
         )
     session.protocol, session.name = protocol, name
     if protocol == 2:
-        forget(session)
+        on_resp2(session)
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": session.id,
         b"mode": b"standalone",
-        b"role": b"master" if session.call.context.parts[Sentinel].serves() else b"replica",
+        b"role": b"master" if is_master_for(session) else b"replica",
         b"modules": [],
     }

@@ -70,11 +70,6 @@ def is_master_for(session: Session) -> bool:
     return session.call.context.parts[Sentinel].serves() and not session.name.endswith(REPLICA_SUFFIX)
 
 
-def mode_of(session: Session) -> str:
-    """Returns `redis_mode` for `INFO`."""
-    return "standalone"
-
-
 def replication_of(session: Session) -> dict[str, Any]:
     """Returns the section `Replication` of `INFO`."""
     return {"role": "master" if is_master_for(session) else "slave", "connected_slaves": 0}

@@ -12,7 +12,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.store import LineStore
-from mufakat_server.services.redis.commands.discovery import mode_of, replication_of
+from mufakat_server.services.redis.commands.discovery import replication_of
 from mufakat_server.services.redis.commands.keyspace import count_keys
 from mufakat_server.services.redis.errors import help_of
 from mufakat_server.services.redis.numbers import integer, options
@@ -48,7 +48,7 @@ def _server(session: Session) -> Fields:
     context, uptime_s = session.call.context, _statistics(session).uptime_s
     return {
         "redis_version": REDIS_VERSION,
-        "redis_mode": mode_of(session),
+        "redis_mode": "standalone",
         "run_id": run_id(context.node_id).decode(),
         "mufakat_version": VERSION,
         "mufakat_node": context.node_id,

@@ -86,18 +86,24 @@ def test_a_connection_is_idle_since_the_measurement_that_saw_its_last_request():
     assert usage.idle_s(120.0) == 9
 
 
-@pytest.mark.parametrize("words", ["{address}", "addr {address}", "id 2", "type normal", "user default", "maxage 60"])
+@pytest.mark.parametrize(
+    "words", ["{address}", "addr {address}", "id {number}", "type normal", "user default", "maxage 60"]
+)
 async def test_kill_closes_a_blocked_connection_which_then_pops_nothing(redis, client, neighbour, words):
-    await block(redis, neighbour, "blpop", "jobs", 0)
+    number = await block(redis, neighbour, "blpop", "jobs", 0)
     for session in redis.cluster.hosts["node1"].parts[Sessions]:
         session.connection.usage.opened_s -= 100
 
-    reply = await client("client", "kill", *words.format(address=neighbour.address).split())
+    reply = await client("client", "kill", *words.format(address=neighbour.address, number=number).split())
 
     assert reply == (1 if " " in words else "OK")
     assert len(await listed(client)) == 1
     assert await neighbour.reader.read() == b""
     assert [await client("rpush", "jobs", 1), await client("llen", "jobs")] == [1, 1]
+
+
+async def test_the_id_of_a_client_names_no_client_of_another_node(client, other):
+    assert await other("client", "kill", "id", await client("client", "id"), "skipme", "no") == 0
 
 
 async def test_kill_needs_all_filters_to_match_and_can_include_the_caller(client, neighbour):

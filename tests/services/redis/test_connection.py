@@ -161,8 +161,8 @@ async def test_client_list_filters_by_type(redis, client):
     subscriber = await redis.connect()
     await subscriber("SUBSCRIBE", "news")
 
-    for kind, number in (("normal", b"1"), ("pubsub", b"2")):
-        assert re.findall(rb"\bid=(\d+)", await client("CLIENT", "LIST", "TYPE", kind)) == [number]
+    for kind, each in (("normal", client), ("pubsub", subscriber)):
+        assert re.findall(r" addr=(\S+)", (await client("CLIENT", "LIST", "TYPE", kind)).decode()) == [each.address]
     assert await client("CLIENT", "LIST", "TYPE", "replica") == b""
     assert await client("CLIENT", "LIST", "TYPE", "x") == "ERR Unknown client type 'x'"
     assert await client("CLIENT", "LIST", "TYPE") == "ERR syntax error"

@@ -72,6 +72,7 @@ async def test_waiting_for_data_is_not_slowness(client, slow):
     assert await client("blpop", "empty", 0.3) is None
 
     assert (await client("slowlog", "get"))[0][2] < 300_000
+    assert int(re.search(rb"blpop:calls=1,usec=(\d+)", await client("info", "commandstats"))[1]) < 300_000
 
 
 async def test_the_log_is_bounded_in_entries_and_in_bytes(client, slow, monkeypatch):
@@ -106,6 +107,17 @@ async def test_a_monitor_sees_writes_hits_transactions_and_blocked_commands(redi
     assert await shown(client, 1) == ['"select" "3"']
     assert (await client.heard()).endswith(rf'[3 {neighbour.address}] "set" "k" "a \"b\"\\\n\xff"')
     assert await shown(client, 4) == ['"multi"', '"del" "k"', '"exec"', '"blpop" "empty" "0"']
+
+
+async def test_a_monitor_sees_only_the_beginning_of_a_large_transaction(client, neighbour):
+    await client("monitor")
+
+    await neighbour.together(("multi",), *[("set", "k", "x" * 1_000)] * 300, ("exec",))
+
+    lines = [await client.heard()]
+    while not lines[-1].endswith('"exec"'):
+        lines.append(await client.heard())
+    assert 200 < len(lines) < 300
 
 
 async def test_reset_ends_monitoring(client, neighbour):
