@@ -9,7 +9,6 @@ _MESSAGES = {
     **dict.fromkeys(("HGETEX", "HSETEX"), _FIELD_EXPIRY),
     **dict.fromkeys(("FCALL", "FUNCTION"), _FUNCTIONS),
     **dict.fromkeys(("MODULE", "BF.", "CF.", "CMS.", "FT.", "GRAPH.", "TDIGEST.", "TOPK.", "TS."), _MODULES),
-    "PF": "HyperLogLogs are not supported; count with a set or a bitmap",
     "JSON.": "The JSON module is not supported; values are already JSON, see POST /cache/put",
 }
 
