@@ -42,7 +42,8 @@ def _by_name(groups: dict[str, str]) -> dict[str, str]:
 
 #: Functions that find the *movable* keys, whose positions depend on other arguments.
 MOVABLE: dict[str, Callable[[Arguments], Sequence[int]]] = {
-    **dict.fromkeys(["lmpop", "sintercard", "zdiff", "zinter", "zintercard", "zmpop", "zunion"], partial(_counted, 1)),
+    **dict.fromkeys(["lmpop", "zmpop", "sintercard", "zintercard"], partial(_counted, 1)),
+    **dict.fromkeys(["zdiff", "zinter", "zunion"], partial(_counted, 1)),
     **dict.fromkeys(["blmpop", "bzmpop", "zdiffstore", "zinterstore", "zunionstore"], partial(_counted, 2)),
     **dict.fromkeys(["eval", "eval_ro", "evalsha", "evalsha_ro"], partial(_counted, 2)),
     "xread": partial(_streams, 1),
