@@ -14,10 +14,12 @@ from mufakat_server.services.redis.rdb.values import ZERO_ID, Hash, SortedSet, S
 from tests.services.redis.rdb.random_values import random_values, stream_id
 from tests.services.redis.rdb.samples import (
     LATER_MS,
+    MANY,
     PLAIN,
     PLAIN_COMMANDS,
     STREAM_COMMANDS,
     TIMED,
+    commands_for,
     real_server,
     sealed,
 )
@@ -79,6 +81,21 @@ async def test_restore_drops_the_fields_that_have_expired(client):
     await client("RESTORE", "some", 0, encode(Hash({b"a": b"1", b"b": b"2"}, {b"a": 1})))
     await client("RESTORE", "all", 0, encode(Hash({b"a": b"1"}, {b"a": 1})))
     assert await client.together(("HGETALL", "some"), ("EXISTS", "all")) == [[b"b", b"2"], 0]
+
+
+async def test_restored_fields_keep_their_expiries(client):
+    value = TIMED[b"timed hash"]
+    await client.together(*commands_for("written", value))
+    await client("RESTORE", "key", 0, await client("DUMP", "written"))
+    assert await client("HLEN", "key") == len(value.fields)
+    assert await client("HPEXPIRETIME", "key", "FIELDS", 2, *MANY[:2]) == [-1, LATER_MS]
+
+
+async def test_a_hyperloglog_is_dumped_as_its_string(client):
+    await client("PFADD", "first", *MANY)
+    await client("RESTORE", "copy", 0, await client("DUMP", "first"))
+    assert decode(await client("DUMP", "copy")) == await client("GET", "first")
+    assert await client("PFCOUNT", "copy") == await client("PFCOUNT", "first")
 
 
 async def test_fields_that_expire_need_upgraded_nodes():
