@@ -6,6 +6,7 @@ PORT_OFFSET ?=
 GROUP ?= lock
 NODE ?=
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
+MAMBA ?= micromamba
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -41,13 +42,16 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --max-worker-restart 0 --d
 # Every warning is an error. Sphinx does not repeat the warnings of cached pages, so the cache is not used.
 SITE := $(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees
 
+# Nodes report Redis 7.4. Debian 12 and Ubuntu 24.04 have 7.0, so the comparison uses the build of conda-forge.
+REDIS_7_4 := $(CURDIR)/build/redis-7.4
+
 # Without bytecode files, every start of a node or command would compile all source files again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help
 .PHONY: up down status logs kill-leader scale dev
-.PHONY: test test-long test-nightly test-all test-deployment test-docker lint docs demo screenshots
+.PHONY: test test-long test-nightly test-all test-deployment test-docker test-redis lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
@@ -107,6 +111,10 @@ test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespa
 
 test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one if possible (as root on Debian)
 	@docker/with-engine.sh tests/docker/run.sh
+
+test-redis: $(DEV) $(REDIS_7_4)/bin/redis-server  ## compare with Redis 7.4 from conda-forge: MAMBA=micromamba|conda
+	@MUFAKAT_TEST_REDIS_7_4=$(REDIS_7_4)/bin/redis-server $(PYTEST) -m "not docker" \
+		$$(grep -rl --include 'test_*.py' needs_redis_7_4 tests)
 
 lint: $(DEV) | $(LINKS)  ## check the style and the types
 	$(BIN)/ruff check .
@@ -245,6 +253,10 @@ lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRA
 
 clean:  ## delete the installed packages and keep the cluster's data
 	rm -rf $(VENV) $(LINKS) *.egg-info
+
+$(REDIS_7_4)/bin/redis-server:
+	@echo "Installing Redis 7.4 with $(MAMBA)."
+	@$(MAMBA) create --yes --quiet --prefix $(REDIS_7_4) --override-channels --channel conda-forge redis-server=7.4
 
 $(LINKS):
 	@ln -s ../$(@F) $@

@@ -27,6 +27,17 @@ jobs:
       # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs make test-nightly
 
+  redis:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      # The runner has Miniconda in the folder $CONDA.
+      - run: make test-redis MAMBA="$CONDA/bin/conda"
+
   soak:
     runs-on: ubuntu-24.04
     timeout-minutes: 40
