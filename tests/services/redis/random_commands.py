@@ -10,10 +10,13 @@ A template is one line. `;` separates its commands, and only the last of them ma
     n a#      a number from 1 to 3, and `a` as often
     often     before a command: the command several times or hundreds of times
     =a        the same word as the last `a`
+    7.4       before a template: Redis 7.0 lacks the command or treats it differently
 """
 
 from collections.abc import Iterator
 from random import Random
+
+from mufakat_server.services.redis.rdb.payloads import encode
 
 Words = list[bytes]
 
@@ -85,6 +88,9 @@ WORDS = {
     "order": _words("ASC DESC"),
     "detail": _words("WITHDIST WITHHASH WITHCOORD"),
     "phrase": _words("ohmytext mynewtext abcabcabba cbabacabc aaaa a _ \xff\0a " + "abcde" * 30 + " " + "badce" * 9),
+    "payload": [*map(encode, (b"text", b"12", [b"a", b"1", b"a"], {b"a", b"b"})), encode(b"text")[:-1], b""],
+    "when": _words("NX XX GT LT"),
+    "past": _words("0 1", "-1 281474976710656 MAX"),
     "junk": _words("x _ -1 1x 99999999999999999999"),
 }  # fmt: skip
 
@@ -158,6 +164,17 @@ FAMILIES = {
         HRANDFIELD hash [draws|draws,WITHVALUES]
         HSET small member,value... ; HDEL small member ; HGETALL|HKEYS|HVALS small
         HSCAN hash 0 [MATCH,pattern] [COUNT,count]
+        7.4 HSCAN hash 0 [MATCH,pattern] [COUNT,count] NOVALUES
+    """,
+    "field expiry": """
+        7.4 HSET hash member,digits... a 1 b 2 c 3 [many,value......] ; HEXPIRE =hash seconds FIELDS n member#
+        7.4 HEXPIRE,hash,seconds|HPEXPIRE,hash,ms|HEXPIREAT,hash,at|HPEXPIREAT,hash,at_ms [when] FIELDS n member#
+        7.4 HEXPIRE hash seconds [when] FIELDS 2 a b ; HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME =hash FIELDS 2 a c
+        7.4 HEXPIREAT|HPEXPIREAT hash past [when] FIELDS n member#
+        7.4 HEXPIRE|HPEXPIRE hash 0 [when] FIELDS n member# ; HLEN|HGETALL =hash
+        7.4 HPERSIST|HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME hash FIELDS n member#
+        7.4 HSET,hash,a,1|HSETNX,hash,a,1|HINCRBY,hash,a,1|HDEL,hash,a ; HTTL =hash FIELDS 2 a b
+        7.4 COPY,hash,hash,REPLACE|RENAME,hash,hash|DUMP,hash ; HTTL =hash FIELDS 3 a b c
     """,
     "list": """
         DEL list ; RPUSH =list many|member......
@@ -201,6 +218,7 @@ FAMILIES = {
         ZREM|ZMSCORE zset member|member|many...
         ZCARD zset
         ZSCORE|ZRANK|ZREVRANK zset member
+        7.4 ZRANK|ZREVRANK zset member WITHSCORE
         ZCOUNT|ZCOUNT|ZREMRANGEBYSCORE zset low high
         ZREMRANGEBYRANK zset index index
         ZRANGE|ZREVRANGE zset index index [WITHSCORES]
@@ -235,6 +253,8 @@ FAMILIES = {
         XSETID stream later_id [ENTRIESADDED,tally] [MAXDELETEDID,id]
         DEL new ; XADD new id a 1 ; XSETID new id [MAXDELETEDID,id]
         XREAD [COUNT,count] [BLOCK,2] STREAMS stream,id|stream,0|stream,$|stream,stream,id,0|stream,>
+        7.4 XREAD [COUNT,count] [BLOCK,2] STREAMS stream,+|stream,stream,+,0
+        DUMP stream
         XINFO STREAM stream [FULL|FULL,COUNT,count]
     """,
     "group": """
@@ -248,6 +268,8 @@ FAMILIES = {
         XGROUP CREATECONSUMER,stream,group,consumer|DELCONSUMER,stream,group,consumer|DESTROY,stream,h
         XREADGROUP GROUP group consumer [COUNT,count] [BLOCK,2] [NOACK] STREAMS stream,>|stream,stream,>,>
         XREADGROUP GROUP group consumer [COUNT,count] STREAMS stream,0|stream,recent_id|stream,stream,0,>|stream,$
+        7.4 XREADGROUP GROUP group consumer STREAMS stream +
+        7.4 DUMP stream
         XACK stream group id... id...
         XPENDING stream group
         XPENDING stream group [IDLE,idle] start end count [consumer]
@@ -275,6 +297,9 @@ FAMILIES = {
         RENAME|RENAMENX key key
         COPY key key [DB,db] [REPLACE]
         MOVE key db
+        DUMP key
+        RESTORE|RESTORE-ASKING key 0|ms payload [REPLACE|REPLACE|IDLETIME,tally|FREQ,tally]...
+        RESTORE key 0|1|at_ms payload ABSTTL REPLACE ; PTTL|DUMP =key
         OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key
         KEYS pattern
         SCAN 0 [MATCH,pattern] [COUNT,count] [TYPE,kind]
@@ -302,8 +327,13 @@ class Damaged(Words):
 
 
 class Generator:
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, *, is_7_4: bool = False) -> None:
         self._random = random
+        #: The templates of each family that the other server understands.
+        self._families = [
+            [line.replace("7.4", "") for line in text.strip().splitlines() if is_7_4 or "7.4" not in line]
+            for text in FAMILIES.values()
+        ]
         self._last: dict[str, bytes] = {}
         self._stream_ms = FUTURE_MS
 
@@ -311,8 +341,7 @@ class Generator:
         """Yields short lists of commands. Neighbouring lists are of one family, so they affect each other."""
         random = self._random
         while True:
-            for family in random.sample(list(FAMILIES), len(FAMILIES)):
-                refill, *templates = FAMILIES[family].strip().splitlines()
+            for refill, *templates in filter(None, random.sample(self._families, len(self._families))):
                 for number in range(2 * len(templates)):
                     chosen = random.choices(templates, k=random.choice([1, 1, 2, 5]))
                     chosen = [refill] * (1 if number else 4) if number % 12 == 0 else chosen

@@ -1,6 +1,7 @@
 """Differential test: sends random commands to a cluster and to a real Redis server, and compares the replies.
 
-The comparison is skipped if Redis is not installed. `tests/released` has a recorded reply for each command.
+The test uses the installed Redis, which may be 7.0, and the Redis 7.4 of `make test-redis`. It is skipped for a
+server that is missing. `tests/released` has a recorded reply for each command.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ from tests.services.redis.random_commands import Damaged, Generator
 from tests.services.redis.tools import RedisClient, Refused
 from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
-BATCHES = 600
+BATCHES = 750
 #: The two servers run a command at slightly different times.
 SKEW_MS = 10_000
 #: A long field must not change the order of a small hash. A high `hz` ends a blocked command without delay.
@@ -37,6 +38,17 @@ DRAWS = {
     b"SPOP": "SMEMBERS {}", b"SRANDMEMBER": "SMEMBERS {}", b"HRANDFIELD": "HGETALL {}",
     b"ZRANDMEMBER": "ZRANGE {} 0 -1 WITHSCORES", b"RANDOMKEY": "KEYS *",
 }  # fmt: skip
+FIELD_TIMES = {b"HTTL": 1000, b"HPTTL": 1, b"HEXPIRETIME": 1000, b"HPEXPIRETIME": 1}
+#: The commands that no template generates, by the reason.
+NOT_GENERATED = {
+    "The comparison sends the other commands through them.": "EVAL MULTI EXEC HELLO SUBSCRIBE PSUBSCRIBE SSUBSCRIBE",
+    "They need a loaded script or a second client.": "SCRIPT EVAL_RO EVALSHA EVALSHA_RO WATCH UNWATCH",
+    "They change the state of the connection, on which the comparison relies.": (
+        "AUTH CLIENT DISCARD MONITOR QUIT RESET UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE"
+    ),
+    "They describe the server, its users or its clock.": "ACL COMMAND CONFIG INFO ROLE SENTINEL SLOWLOG TIME",
+    "They count replicas and disks, and the Redis server has neither.": "WAIT WAITAOF",
+}
 SCANS = {b"SCAN", b"SSCAN", b"HSCAN", b"ZSCAN"}
 CONTENTS = {
     "string": "GET {}", "hash": "HGETALL {}", "list": "LRANGE {} 0 -1", "set": "SMEMBERS {}",
@@ -108,9 +120,46 @@ def loosen_stream_info(reply):
         if isinstance(each, tuple) and each[0] == "int":
             if before in (b"radix-tree-keys", b"radix-tree-nodes"):
                 reply[place] = ("int", pytest.approx(0, abs=float("inf")))
-            elif before == b"idle" or each[1] > 10**12:
+            elif before in (b"idle", b"inactive") or each[1] > 10**12:
                 reply[place] = ("int", about(each[1]))
         loosen_stream_info(each)
+
+
+def without_news(reply):
+    """Removes from a reply of XINFO what has changed since Redis 7.0: the active time of a consumer, and the
+    consumers that have not received anything."""
+    if isinstance(reply, dict):
+        return dict(pairs(without_news([each for pair in reply.items() for each in pair])))
+    if not isinstance(reply, list):
+        return reply
+    kept = []
+    for each in reply:
+        if kept[-1:] in ([b"inactive"], [b"active-time"]) or (kept[-1:] == [b"consumers"] and isinstance(each, int)):
+            kept.pop()
+        elif not is_idle_consumer(each):
+            kept.append(without_news(each))
+    return kept
+
+
+def is_idle_consumer(reply):
+    is_named = isinstance(reply, list) and reply[:1] == [b"name"]
+    fields = dict(pairs(reply)) if is_named else reply if isinstance(reply, dict) else {}
+    return bool(fields.keys() & {b"idle", b"seen-time"}) and not fields.get(b"pel-count", fields.get(b"pending"))
+
+
+def needs_7_4(words):
+    """Detects a command in which a rare word or junk has a meaning only since Redis 7.2 or 7.4."""
+    name = words[0].upper()
+    return (name in (b"ZRANK", b"ZREVRANK") and len(words) > 3) or (name.startswith(b"XREAD") and b"+" in words)
+
+
+def as_in_7_0(words, reply):
+    """Removes from a reply what differs between Redis 7.0 and 7.4."""
+    if words[0].upper() == b"XINFO":
+        return without_news(reply)
+    if isinstance(reply, Refused):
+        return Refused(re.sub("Unbalanced .* specified", "Unbalanced", reply))
+    return 0 if b" ".join(words[:2]).upper() == b"XGROUP CREATECONSUMER" else reply
 
 
 def normalized(words, reply, is_expected):
@@ -126,6 +175,8 @@ def normalized(words, reply, is_expected):
         text = re.sub(r"(?<=\(proto-max-bulk-len\)) with .*?\)", "", text)
         # A script passes the name of a command in upper case.
         text = text.replace("for geosearch", "for GEOSEARCH").replace("GEOSEARCHstore", "GEOSEARCHSTORE")
+        # The cluster adds the reason why it rejects a payload.
+        text = re.sub(r"(?<=Bad data format):.*?(?= script:|$)", "", text)
         reply = Refused(text.replace("timeout is out of range", "timeout is negative"))
     if isinstance(reply, bytes) and reply.startswith(b"HYLL"):
         # Only Redis caches the count in the header, and equal registers have several sparse encodings.
@@ -136,6 +187,8 @@ def normalized(words, reply, is_expected):
     reply = typed(reply, has_scores=name.startswith((b"Z", b"BZ")))
     if is_expected and name in (b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME"):
         return (reply[0], about(reply[1], 1 if name.startswith(b"P") else 1000))
+    if is_expected and name in FIELD_TIMES and isinstance(reply, list):
+        return [list, *((kind, about(number, FIELD_TIMES[name])) for kind, number in reply[1:])]
     if is_expected and name == b"XINFO":
         loosen_stream_info(reply)
     if is_expected and name == b"XPENDING" and len(words) > 3 and isinstance(reply, list):
@@ -159,8 +212,8 @@ async def send(client, way, commands):
 class Comparison:
     """A connection to each of the two servers."""
 
-    def __init__(self, ours, theirs, history):
-        self.ours, self.theirs, self.history = ours, theirs, history
+    def __init__(self, ours, theirs, history, is_7_4=False):
+        self.ours, self.theirs, self.history, self.is_7_4 = ours, theirs, history, is_7_4
 
     def check(self, way, words, ours, theirs):
         self.history.append((way, words[:12]))
@@ -173,11 +226,14 @@ class Comparison:
         if isinstance(words, Damaged) and words[0] == b"BITCOUNT" and theirs == 0 and isinstance(ours, Refused):
             # Redis does not check the unit if the range is empty.
             return
+        if not self.is_7_4:
+            ours, theirs = as_in_7_0(words, ours), as_in_7_0(words, theirs)
         is_same = normalized(words, ours, False) == normalized(words, theirs, True)
         assert is_same, "\n".join(map(str, [*self.history[-15:], f"ours:  {ours!r}", f"Redis: {theirs!r}"]))
 
     async def run(self, way, commands):
         """Sends the commands to both servers. A command with an undefined reply needs a step of its own."""
+        commands = [words for words in commands if self.is_7_4 or not needs_7_4(words)]
         if way == "alone":
             for words in commands:
                 await self.run("pipeline", [words])
@@ -188,6 +244,7 @@ class Comparison:
             name = words[0].upper()
             step = self.draw if name in DRAWS else self.scan if name in SCANS else None
             step = self.add_by_clock if name == b"XADD" and b"*" in words else step
+            step = self.dump if name == b"DUMP" else step
             if step:
                 await self.run(way, commands[:place])
                 await step(way, words)
@@ -224,7 +281,8 @@ class Comparison:
         for client in (self.ours, self.theirs):
             found, (reply,) = [], await send(client, way, [words])
             while isinstance(reply, list):
-                found += pairs(reply[1]) if name in (b"HSCAN", b"ZSCAN") else [(each,) for each in reply[1]]
+                has_values = name in (b"HSCAN", b"ZSCAN") and b"NOVALUES" not in map(bytes.upper, words)
+                found += pairs(reply[1]) if has_values else [(each,) for each in reply[1]]
                 if reply[0] == b"0":
                     reply = [list(each) for each in sorted(set(found))]
                     break
@@ -243,29 +301,47 @@ class Comparison:
             words = [ours if word == b"*" else word for word in words]
         self.check(way, words, ours, *await send(self.theirs, way, [words]))
 
+    async def dump(self, way, words):
+        """Restores the payload of each server in the other, because a value has several encodings."""
+        (ours,), (theirs,) = await send(self.ours, way, [words]), await send(self.theirs, way, [words])
+        if not (isinstance(ours, bytes) and isinstance(theirs, bytes)):
+            return self.check(way, words, ours, theirs)
+        self.history.append((way, words))
+        for client, payload in ((self.ours, theirs), (self.theirs, ours)):
+            assert await client("RESTORE", "dumped", 0, payload) == "OK", (words, payload)
+        await self.value(b"dumped")
+        await self.run("pipeline", [[b"DEL", b"dumped"]])
+
+    async def value(self, key):
+        kind = await self.theirs("TYPE", key)
+        commands = [on(key, each) for each in ("TYPE {}", "PTTL {}", CONTENTS[kind])]
+        if kind == "hash" and self.is_7_4:
+            fields = await self.theirs("HKEYS", key)
+            commands.append([b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields])
+        await self.run("pipeline", commands)
+
     async def contents(self):
         for db in range(16):
             await self.run("pipeline", [[b"SELECT", b"%d" % db], [b"DBSIZE"], [b"KEYS", b"*"]])
             for key in await self.theirs("KEYS", "*"):
-                templates = ("TYPE {}", "PTTL {}", CONTENTS[await self.theirs("TYPE", key)])
-                await self.run("pipeline", [on(key, each) for each in templates])
+                await self.value(key)
 
 
 def form_of(reply):
     return type(reply)(map(form_of, reply)) if isinstance(reply, list) else type(reply)()
 
 
-async def compare(seed, connect_ours, connect_theirs, before_batch):
+async def compare(seed, connect_ours, connect_theirs, before_batch, is_7_4):
     random, history, comparisons = Random(seed), [], []
     select_home = [b"SELECT", b"%d" % (seed % 2)]
     for protocol in (2, 3, 3, 2, 2, 3):
-        comparisons.append(Comparison(await connect_ours(), await connect_theirs(), history))
+        comparisons.append(Comparison(await connect_ours(), await connect_theirs(), history, is_7_4))
         for client in (comparisons[-1].ours, comparisons[-1].theirs):
             client.null_array = "null array"
             await client.together(("HELLO", protocol), select_home)
     subscriber = comparisons.pop()
     await subscriber.run("alone", [[b"SUBSCRIBE", b"news"], [b"PSUBSCRIBE", b"n*"], [b"SSUBSCRIBE", b"news"]])
-    for commands in islice(Generator(random).batches(), BATCHES):
+    for commands in islice(Generator(random, is_7_4=is_7_4).batches(), BATCHES):
         before_batch()
         comparison = random.choice(comparisons)
         await comparison.run(random.choice(["alone", "pipeline", "multi", "multi", *SCRIPTS]), commands)
@@ -289,7 +365,7 @@ async def compare(seed, connect_ours, connect_theirs, before_batch):
 )
 @seeds(2, nightly=40)
 async def test_a_cluster_replies_like_redis(redis, tmp_path, seed, program):
-    log, nodes = redis.cluster.log, cycle(redis.ports)
+    log, nodes, is_7_4 = redis.cluster.log, cycle(redis.ports), program == REDIS_7_4
 
     def follow_the_clock():
         # The leader does not run the splices in its entries, so its replies cannot show that they are correct.
@@ -298,11 +374,11 @@ async def test_a_cluster_replies_like_redis(redis, tmp_path, seed, program):
 
     async with redis_server(tmp_path, program) as connect:
         start_ms = time.monotonic() * 1000 - log.time_ms
-        assert await compare(seed, lambda: redis.connect(next(nodes)), connect, follow_the_clock) > BATCHES
+        count = await compare(seed, lambda: redis.connect(next(nodes)), connect, follow_the_clock, is_7_4)
+        assert count > BATCHES
 
 
-def test_the_random_commands_include_every_data_command():
-    batches = islice(Generator(Random(0)).batches(), 3 * BATCHES)
+def test_the_random_commands_include_every_command_that_can_be_compared():
+    batches = islice(Generator(Random(0), is_7_4=True).batches(), 3 * BATCHES)
     generated = {words[0] for commands in batches for words in commands}
-    on_data = {name for name, command in COMMANDS.items() if command.on_staged and not command.runs_script}
-    assert on_data - generated == {b"SCRIPT", b"TIME"}
+    assert COMMANDS.keys() - generated == {*" ".join(NOT_GENERATED.values()).encode().split()}

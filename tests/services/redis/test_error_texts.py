@@ -17,11 +17,12 @@ TOKEN = "a-token-of-a-reader"
 #: Commands whose error is equal to Redis's.
 EQUAL = (
     "AUTH secret; AUTH bob secret; AUTH; AUTH a b c; HELLO 4; HELLO x; HELLO 2 NONSENSE; NONSENSE a; CLIENT; "
+    "CLUSTER SLOTS; READONLY; "
     "CLIENT MAINT_NOTIFICATIONS ON; CLIENT SETNAME; CLIENT ID 1; CLIENT TRACKING; CLIENT CACHING; COMMAND NONSENSE; "
     f"COMMAND GETKEYS; CONFIG NONSENSE; CONFIG GET; CONFIG SET a; SELECT 16; RENAME none other; EVALSHA {'f' * 40} 0"
 ).split("; ")
 #: Commands whose error begins with Redis's, and has a hint after it.
-HINTED = ("CLUSTER SLOTS", "READONLY", "JSON.GET k", "CONFIG SET a b")
+HINTED = ("JSON.GET k", "CONFIG SET a b")
 
 
 async def error_of(redis, *commands: str) -> exceptions.RedisError:
