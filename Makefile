@@ -55,7 +55,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-limited bench-writer
+.PHONY: bench-busy bench-limited bench-writer bench-transfer
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
@@ -182,6 +182,9 @@ bench-limited: $(DEV)  ## count elections in containers with 0.2 processors each
 
 bench-redis: $(DEV)  ## compare Redis commands and BullMQ jobs with Redis, alone and with replicas: ONLY=text SECONDS=per run
 	@$(BIN)/python -m bench.redis_benchmark $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
+
+bench-transfer: $(DEV)  ## import a million keys from Redis during a leader kill, export them, and compare
+	$(BIN)/python -m bench.transfer
 
 bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script
 	$(BIN)/python -m bench.one_writer

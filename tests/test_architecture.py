@@ -21,6 +21,7 @@ SERVICES = ("lock", "queue", "cache")
 #: The layers from top to bottom. A package imports only packages of the lines below its own.
 LAYERS = (
     ("services.cli", "services.world"),
+    ("services.transfer",),
     ("services.launcher", "services.simulation"),
     ("services.app", "services.offline"),
     ("services.process",),
@@ -61,7 +62,7 @@ NO_SOURCE = {"random", "random.Random", "queue", "queue.Empty", "queue.Full"}
 #: Tools that run outside a node.
 NO_PART_OF_A_NODE = (
     "services.launcher", "services.cli", "services.offline", "services.simulation.stdlib_patches",
-    "services.simulation.cluster",
+    "services.simulation.cluster", "services.transfer",
 )  # fmt: skip
 
 
@@ -178,8 +179,9 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     "the core imports only allowed modules": (
         modules_in("raft.core"), lambda name: not within(name, "raft.core", *CORE_MAY_IMPORT), names
     ),
-    "only the application imports the Redis protocol": (
-        modules_in(*PACKAGES, but=("services.redis", "services.app")), is_in("services.redis"), names
+    "only the application, import and export use the Redis protocol": (
+        modules_in(*PACKAGES, but=("services.redis", "services.app", "services.transfer")), is_in("services.redis"),
+        names,
     ),
     "the Redis protocol uses only the cache": (
         modules_in("services.redis"), is_in("services.lock", "services.queue"), names
@@ -321,8 +323,9 @@ def test_services_propose_commands_through_one_function():
 
 def test_third_party_imports_are_declared_in_pyproject():
     declared = (ROOT / "pyproject.toml").read_text("utf-8").replace("-", "_")
-    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third.
-    brought_along = {"multidict", "yarl", "mufakat_cli"}
+    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third, and
+    #: python-neo-lzf the last.
+    brought_along = {"multidict", "yarl", "mufakat_cli", "lzf"}
 
     used = {name.split(".")[0] for module in modules() for name in names(module, types=False)}
     foreign = used - set(PACKAGES) - sys.stdlib_module_names - brought_along

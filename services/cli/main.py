@@ -22,6 +22,7 @@ from mufakat_server.raft.storage.errors import StorageError
 from mufakat_server.services.cli import members as cli_members
 from mufakat_server.services.cli import settings as cli_settings
 from mufakat_server.services.cli import storage as cli_storage
+from mufakat_server.services.cli import transfer as cli_transfer
 from mufakat_server.services.cli.node_settings import ENV_FILE, settings_to_serve
 from mufakat_server.services.cli.timeout import TIMEOUT
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
@@ -231,7 +232,7 @@ def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool,
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-for _command in (*cli_members.COMMANDS, *cli_settings.COMMANDS, *cli_storage.COMMANDS):
+for _command in (*cli_members.COMMANDS, *cli_settings.COMMANDS, *cli_storage.COMMANDS, *cli_transfer.COMMANDS):
     main.add_command(_command)
 
 

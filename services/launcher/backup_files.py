@@ -7,9 +7,12 @@ for all users of the host. A symbolic link is rejected too, because the file beh
 import os
 import stat
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.backup import Backup, verify_backup
@@ -46,14 +49,27 @@ def check_target(file: Path) -> None:
 
 def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
     """Writes `pieces` to `file` and verifies the backup. Opens the temporary file before it reads `pieces`."""
+    with replacing(file) as output:
+        output.writelines(pieces)
+        output.flush()
+        try:
+            backup = verify_backup(Path(output.name))
+        except StorageError as error:
+            raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
+    return replace(backup, path=file)
+
+
+@contextmanager
+def replacing(file: Path) -> Iterator[BinaryIO]:
+    """Yields a temporary file that only its owner can read. It replaces `file` if the block succeeds."""
     check_target(file)
     temporary = file.with_name(f"{file.name}.{os.getpid()}.partial")
     try:
-        _write_temporary(temporary, pieces)
-        try:
-            backup = verify_backup(temporary)
-        except StorageError as error:
-            raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
+        temporary.unlink(missing_ok=True)
+        with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as output:
+            yield output
+            output.flush()
+            os.fsync(output.fileno())
         check_target(file)
         os.replace(temporary, file)
         RealFiles().sync_directory(file.absolute().parent)
@@ -61,16 +77,6 @@ def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
         raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     finally:
         temporary.unlink(missing_ok=True)
-    return replace(backup, path=file)
-
-
-def _write_temporary(temporary: Path, pieces: Iterable[bytes]) -> None:
-    temporary.unlink(missing_ok=True)
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as output:
-        for piece in pieces:
-            output.write(piece)
-        output.flush()
-        os.fsync(output.fileno())
 
 
 def describe_backup(backup: Backup) -> str:

@@ -57,7 +57,12 @@ def take_backup(context: LauncherContext, group: str, file: Path, *, address: st
         source, access = access_to(address, context.environ)
     else:
         source, access = _ready_member(context.require_backend(), group)
-    path = f"/admin/backup?{urlencode({'group': group})}"
+    return download_backup(source, access, file, group=group)
+
+
+def download_backup(source: tuple[str, int], access: Access, file: Path, **query: str) -> Backup:
+    """Calls `/admin/backup` at one node, and writes the verified response to `file`."""
+    path = f"/admin/backup?{urlencode(query)}"
     progress = ProgressLine()
     try:
         return write_backup(file, _counted(_download(source, path, access), progress))

@@ -16,7 +16,7 @@ from mufakat_server.services.api.errors import READ, refused
 from mufakat_server.services.api.operation import BY_STREAM, Event, File, Operations, get
 from mufakat_server.services.node.last_backup import last_backup_ms
 from mufakat_server.services.operations.groups import GroupQuery, OneGroup, requested_groups
-from mufakat_server.services.operations.maintenance import backup
+from mufakat_server.services.operations.maintenance import BackupQuery, backup
 
 #: Maximum size of one part of a backup. Encoded as base64, a part still fits into one ordinary WebSocket frame.
 PART_BYTES_MAX = 128 * 1024
@@ -81,7 +81,7 @@ async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]
     The parts form the same file as `GET /admin/backup`. The file is complete only if the final response to this
     request has the status 200.
     """
-    async with aclosing(cast(AsyncGenerator[File | bytes], backup(call, body))) as pieces:
+    async with aclosing(cast(AsyncGenerator[File | bytes], backup(call, BackupQuery(body.group)))) as pieces:
         async for piece in pieces:
             for event in _events(piece):
                 try:

@@ -8,6 +8,9 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from hashlib import blake2b
 from pathlib import Path
+from typing import Annotated
+
+from msgspec import Meta
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.logs import get_logger
@@ -45,6 +48,10 @@ class Copies:
         self.semaphore = asyncio.Semaphore(COPIES_MAX)
 
 
+class BackupQuery(OneGroup):
+    record: Annotated[bool, Meta(description="false if the copy does not count as the latest backup")] = True
+
+
 class StateHash(Answer, kw_only=True):
     """The hash of a node's state. Nodes of a group that have the same `applied_index` have the same `hash`."""
 
@@ -69,7 +76,7 @@ class PutAside(Answer, kw_only=True):
     right="admin",
     example={"group": "lock"},
 )
-async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
+async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
     """Take a backup of a group's state.
 
     The backup includes every write that was acknowledged before the request.
@@ -92,8 +99,9 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
         async for chunk in in_slices(chunks):
             yield encoder.chunk(chunk)
         yield encoder.end()
-    await record_backup(call.context, group, head.taken_ms)
-    logger.info("backup taken", group=group, index=meta.index)
+    if body.record:
+        await record_backup(call.context, group, head.taken_ms)
+        logger.info("backup taken", group=group, index=meta.index)
 
 
 @operations.answers(

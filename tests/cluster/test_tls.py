@@ -59,6 +59,17 @@ def test_operator_commands_connect_over_tls(site, tmp_path):
     assert "node3" in told.stdout
 
 
+def test_export_and_import_connect_over_tls(site, tmp_path):
+    node, file = ["--node", site.url, "--ca", site.ca], str(tmp_path / "dump.rdb")
+    with mufakat.sync.connect(site.url, ca=site.ca) as client:
+        client.cache().put("moved", 7)
+        subprocess.run([*COMMAND, "export", file, *node], cwd=ROOT, check=True)
+        client.cache().delete("moved")
+        subprocess.run([*COMMAND, "import", file, *node], cwd=ROOT, check=True)
+
+        assert client.cache().get("moved") == 7
+
+
 def test_client_reports_an_untrusted_certificate(site):
     with mufakat.sync.connect(site.url, timeout=0.5) as client, pytest.raises(mufakat.Unavailable) as caught:
         client.cache().get("A")

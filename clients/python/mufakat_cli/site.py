@@ -74,6 +74,13 @@ class Site:
         """All groups that the current gateway knows, even if their nodes do not respond."""
         return () if self._gateway is None else tuple(sorted({*self._gateway.site, *self._gateway.groups}))
 
+    def addresses_of(self, group: str) -> list[str]:
+        """Returns the URLs of a group's nodes, as the current gateway knows them."""
+        if self._gateway is None:
+            return []
+        scheme = self._gateway.address.partition("://")[0]
+        return [f"{scheme}://{each}" for each in self._gateway.site.get(group, ())]
+
     async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
 

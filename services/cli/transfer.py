@@ -1,0 +1,58 @@
+"""Declares the commands `import` and `export`. They load `services.transfer` lazily, because that is slow."""
+
+from pathlib import Path
+
+import click
+
+from mufakat_cli.connection import Cluster, with_cluster
+
+
+@click.command("import")
+@click.argument("source")
+@click.option("--dry-run", "is_dry", is_flag=True, help="Only print the report.")
+@click.option("--configure", is_flag=True, help="Set the limits and the eviction policy that the report proposes.")
+@click.option("--replace", is_flag=True, help="Overwrite keys that have another value in the cluster.")
+@click.option("--skip-unsupported", is_flag=True, help="Go on without the data that cannot be stored.")
+@click.option("--source-ca", metavar="FILE", help="CA certificates for rediss://. Default: those of the system.")
+@with_cluster
+def import_command(cluster: Cluster, source: str, source_ca: str | None, **flags: bool) -> None:
+    """Copy all keys of a Redis server or an RDB file into the cache.
+
+    SOURCE is redis://HOST:PORT, rediss://HOST:PORT or a file. The password of a server comes from the URL or from
+    REDISCLI_AUTH. The source is only read. Stop the programs that write to it first.
+
+    The command prints a report, and writes nothing unless all data fits. After the copy, it compares both sides.
+    To resume an interrupted import, repeat the command.
+    """
+    from mufakat_server.services.transfer.importing import Options, import_keys
+    from mufakat_server.services.transfer.sources import open_source
+    from mufakat_server.services.transfer.target import Target
+
+    import_keys(open_source(source, source_ca), Target(cluster), Options(**flags))
+
+
+@click.command("export")
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--for",
+    "server",
+    type=click.Choice(["redis", "valkey", "old-redis"]),
+    default="redis",
+    show_default=True,
+    help="The server that will load FILE. Redis and Valkey differ in the expiry of hash fields. old-redis is Redis 5 "
+    "to 7.0, and omits the lag of stream groups and the active time of their consumers.",
+)
+@with_cluster
+def export_command(cluster: Cluster, file: Path, server: str) -> None:
+    """Write all keys of the cache to FILE, in the RDB format of Redis.
+
+    FILE shows one moment, and has every write that was acknowledged before the command began. An existing FILE is
+    replaced only after the new one is complete.
+    """
+    from mufakat_server.services.transfer.exporting import export_keys
+    from mufakat_server.services.transfer.target import Target
+
+    export_keys(Target(cluster), file, server)
+
+
+COMMANDS = (import_command, export_command)

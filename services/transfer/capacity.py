@@ -1,0 +1,60 @@
+"""Decides whether data fits into the cache, and proposes limits and an eviction policy for it."""
+
+from dataclasses import dataclass
+from math import ceil
+
+from mufakat_server.services.cache.replicated.admission import Usage
+from mufakat_server.services.cache.replicated.policies import CATEGORIES, POLICIES
+
+#: Proposed limits leave room for this much growth, and are multiples of these steps.
+GROWTH_FACTOR = 1.25
+LINES_STEP, BYTES_STEP = 100_000, 64 << 20
+#: A node needs twice `bytes_max`, because it holds a second copy while it installs a snapshot, plus this much.
+NODE_BASE_BYTES = 300 << 20
+
+_ALL = (True,) * len(CATEGORIES)
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    """The settings that decide what the cache keeps."""
+
+    policy: str
+    lines_max: int
+    bytes_max: int
+
+    @property
+    def node_bytes(self) -> int:
+        return 2 * self.bytes_max + NODE_BASE_BYTES
+
+    def holds(self, usage: Usage) -> bool:
+        """Returns True if the cache would neither reject nor evict any of this data."""
+        lines, size = _needed(usage, self.policy)
+        return lines <= self.lines_max and size <= self.bytes_max
+
+
+def proposal(current: Capacity, usage: Usage, source_policy: str) -> Capacity:
+    """Returns settings that treat the data as its source did. No limit is lowered.
+
+    Args:
+        source_policy: the `maxmemory-policy` of the source. If it is unknown, no key may be evicted.
+    """
+    scope = source_policy.partition("-")[0]
+    policy = f"{scope}-lru" if scope in ("allkeys", "volatile") else "noeviction"
+    lines, size = _needed(usage, policy)
+    lines_max = _raised(current.lines_max, lines, LINES_STEP)
+    return Capacity(policy, lines_max, _raised(current.bytes_max, size, BYTES_STEP))
+
+
+def _needed(usage: Usage, policy_name: str) -> tuple[int, int]:
+    """Returns the lowest `lines_max` and `bytes_max` for the data. This inverts `Policy.quota`."""
+    policy = POLICIES[policy_name]
+    divisor = policy.unprotected_divisor
+    columns = zip(usage.total(_ALL), usage.total(policy.protects), strict=True)
+    lines, size, _ = (max(total, -(-protected * divisor // (divisor - 1))) for total, protected in columns)
+    return lines, size
+
+
+def _raised(limit: int, needed: int, step: int) -> int:
+    wanted = needed * GROWTH_FACTOR
+    return limit if wanted <= limit else ceil(wanted / step) * step

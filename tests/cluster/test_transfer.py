@@ -1,0 +1,198 @@
+"""Tests `mufakat import` and `mufakat export` between a real Redis server and real nodes."""
+
+import socket
+from contextlib import closing
+
+import pytest
+import redis
+
+from bench.transfer import FILL, digest_of, in_steps, redis_in
+from mufakat_server.services.launcher.redis_ports import redis_port
+from mufakat_server.services.transfer import target, writer
+from tests.cluster.tools import ask, free_port, kill_process_of, mufakat, running_cluster, wait_raised
+from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4
+
+pytestmark = [pytest.mark.cluster, needs_redis]
+
+KEYS = 3_000
+
+
+class Nodes:
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    def run(self, *words):
+        return mufakat(self.cluster.surroundings.home, *map(str, words))
+
+    def client(self, database=0, node="node1"):
+        port = redis_port(self.cluster.surroundings.home.cluster(), self.cluster.backend.topology.node(node))
+        return redis.Redis(port=port, db=database)
+
+    def set_limits(self, **limits):
+        assert ask(self.cluster.port("node1"), "/admin/limits", {"group": "cache", "limits": limits})[0] == 200
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("home"), {"MUFAKAT_CACHE_VALUE_BYTES_MAX": "1048576"}) as running:
+        wait_raised(running.port("node1"))
+        yield running
+
+
+@pytest.fixture
+def nodes(cluster):
+    cluster.start("node1", "node2", "node3")
+    found = Nodes(cluster)
+    found.set_limits(lines_max=None, bytes_max=None)
+    found.client().flushall()
+    found.client().config_set("maxmemory-policy", "volatile-first")
+    return found
+
+
+@pytest.fixture
+def source(tmp_path):
+    with redis_in(tmp_path, "redis-server", free_port()) as client:
+        client.url = "redis://{host}:{port}".format(**client.get_connection_kwargs())
+        yield client
+
+
+def test_keys_of_all_types_survive_a_leader_kill_and_the_way_back(nodes, source, tmp_path, monkeypatch):
+    in_steps(source, FILL, KEYS)
+    send, killed = writer.Writer._send, []
+
+    def send_and_kill(self):
+        send(self)
+        if not killed and self._sent[0][0] == b"SELECT":
+            killed.append(nodes.cluster.leader("cache"))
+            kill_process_of(nodes.cluster, killed[0])
+
+    monkeypatch.setattr(writer.Writer, "_send", send_and_kill)
+    imported = nodes.run("import", source.url)
+    (tmp_path / "new").mkdir()
+    exported = nodes.run("export", tmp_path / "new" / "dump.rdb")
+
+    assert (imported.exit_code, exported.exit_code, len(killed)) == (0, 0, 1), imported.output + exported.output
+    assert "Compared 3,000 keys" in imported.output
+    with redis_in(tmp_path / "new", "redis-server", free_port()) as copy:
+        assert digest_of(copy, KEYS) == digest_of(source, KEYS)
+
+
+@needs_redis_7_4
+def test_expiries_of_hash_fields_move_in_and_out(nodes, tmp_path):
+    with redis_in(tmp_path, REDIS_7_4, free_port()) as source:
+        source.hset("cart", mapping={"tea": 1, "rice": 2})
+        source.hpexpireat("cart", 4_000_000_000_123, "tea")
+        imported = nodes.run("import", "redis://{host}:{port}".format(**source.get_connection_kwargs()))
+    assert (imported.exit_code, nodes.run("export", tmp_path / "dump.rdb").exit_code) == (0, 0), imported.output
+    with redis_in(tmp_path, REDIS_7_4, free_port()) as copy:
+        assert copy.hpexpiretime("cart", "tea", "rice") == [4_000_000_000_123, -1]
+
+
+def test_file_is_imported_and_a_damaged_one_writes_nothing(nodes, source, tmp_path):
+    in_steps(source, FILL, 200)
+    source.save()
+    (tmp_path / "cut.rdb").write_bytes((tmp_path / "dump.rdb").read_bytes()[:-20])
+
+    damaged = nodes.run("import", tmp_path / "cut.rdb")
+    assert (damaged.exit_code, nodes.client().dbsize()) == (1, 0)
+    assert "cannot be imported" in damaged.output
+
+    assert nodes.run("import", tmp_path / "dump.rdb").exit_code == 0
+    assert nodes.client(1).hgetall("key:56") == {b"name": b"user 56", b"visits": b"56", b"plan": b"free"}
+
+
+def test_data_that_does_not_fit_is_written_only_with_the_proposed_settings(nodes, source):
+    source.mset({f"key:{number}": "x" * 1000 for number in range(1000)})
+    source.config_set("maxmemory-policy", "allkeys-lfu")
+    nodes.set_limits(bytes_max=1 << 20)
+
+    rejected, dry = nodes.run("import", source.url), nodes.run("import", source.url, "--configure", "--dry-run")
+    assert (rejected.exit_code, dry.exit_code, nodes.client().dbsize()) == (3, 0, 0)
+    assert "does not fit" in rejected.output
+    assert nodes.client().config_get("maxmemory") == {"maxmemory": str(1 << 20)}
+
+    assert nodes.run("import", source.url, "--configure").exit_code == 0
+    settings = nodes.client().config_get("maxmemory*")
+    assert (settings["maxmemory"], settings["maxmemory-policy"]) == (str(64 << 20), "allkeys-lru")
+    assert nodes.client().dbsize() == 1000
+
+
+def test_second_run_copies_only_what_is_missing_and_overwrites_only_on_request(nodes, source):
+    source.mset({"same": 1, "missing": 2, "other": 3, "timed": 4})
+    source.expire("timed", 1000)
+    nodes.client().mset({"same": 1, "other": "mine", "timed": 4, "own": 5})
+
+    rejected = nodes.run("import", source.url)
+    assert (rejected.exit_code, nodes.client().mget("missing", "other")) == (3, [None, b"mine"])
+    assert 'With another value or expiry in the cluster: 2 keys ("other", "timed").' in rejected.output
+
+    replaced = nodes.run("import", source.url, "--replace")
+    assert nodes.client().mget("same", "missing", "other", "own") == [b"1", b"2", b"3", b"5"]
+    assert nodes.client().pexpiretime("timed") == source.pexpiretime("timed")
+    assert "Copied 3 keys" in replaced.output
+    assert 'Only in the cluster, and kept: 1 key ("own").' in replaced.output
+
+
+def test_data_that_cannot_be_stored_is_reported_and_skipped_only_on_request(nodes, source):
+    source.mset({"small": 1, "large\x1b[0m": bytes(2 << 20)})
+    source.function_load("#!lua name=mine\nredis.register_function('one', function() return 1 end)")
+
+    rejected = nodes.run("import", source.url)
+    assert (rejected.exit_code, nodes.client().dbsize()) == (3, 0)
+    assert "Cannot be stored: a library of functions." in rejected.output
+    assert '(MUFAKAT_CACHE_VALUE_BYTES_MAX): 1 key ("large\\u001b[0m").' in rejected.output
+
+    assert (nodes.run("import", source.url, "--skip-unsupported").exit_code, nodes.client().keys()) == (0, [b"small"])
+
+
+def test_comparison_finds_a_write_during_the_copy(nodes, source, monkeypatch):
+    source.mset({"a": 1, "b": 2})
+    finish = writer.Writer.finish
+    monkeypatch.setattr(writer.Writer, "finish", lambda self: (finish(self), source.mset({"b": 3, "c": 4})))
+
+    result = nodes.run("import", source.url)
+
+    assert result.exit_code == 1
+    assert 'Missing in the cluster: 1 key ("c").' in result.output
+    assert 'With another value or expiry in the cluster: 1 key ("b").' in result.output
+
+
+def test_export_has_the_keys_of_other_protocols_and_does_not_count_as_a_backup(nodes, tmp_path):
+    ask(nodes.cluster.port("node1"), "/cache/put", {"key": "user", "value": {"name": "Arya"}, "ttl": 1000})
+
+    assert nodes.run("export", tmp_path / "dump.rdb").exit_code == 0
+
+    with redis_in(tmp_path, "redis-server", free_port()) as copy:
+        assert copy.get("user") == nodes.client().get("user")
+        assert 900 < copy.ttl("user") <= 1000
+    logs = [record for node in ("node1", "node2", "node3") for record in nodes.cluster.log_records(node)]
+    assert not [record for record in logs if "backup taken" in record.values()]
+
+
+def test_errors_of_the_source_name_the_remedy_and_no_password(nodes, source, monkeypatch):
+    source.config_set("requirepass", "se/cret")
+    address = source.url.removeprefix("redis://")
+    with closing(socket.create_server(("127.0.0.1", 0))) as silent:
+        monkeypatch.setattr("mufakat_server.services.transfer.link.CONNECT_SECONDS", 0.2)
+        for text, expected in (
+            (source.url, "REDISCLI_AUTH"),
+            (f"redis://:cret@{address}", "WRONGPASS"),
+            (f"redis://:se/cret@{address}", "Percent-encode"),
+            (f"redis://:cret@127.0.0.1:{free_port()}", "connection refused"),
+            (f"redis://127.0.0.1:{silent.getsockname()[1]}", "did not respond"),
+            (f"redis://127.0.0.1:{nodes.cluster.port('node1')}", "cannot be read"),
+            (f"redis://127.0.0.1:{nodes.client().get_connection_kwargs()['port']}", "is a Mufakat node"),
+            ("localhost:6379", "There is no such file"),
+        ):
+            result = nodes.run("import", text)
+            assert (result.exit_code != 0, expected in result.output, "cret" in result.output) == (True, True, False)
+    assert nodes.run("import", f"redis://:se%2Fcret@{address}").exit_code == 0
+
+
+def test_import_gives_up_if_no_node_accepts_commands(nodes, source, monkeypatch):
+    monkeypatch.setattr(writer, "FIRST_CONTACT_SECONDS", 0)
+    monkeypatch.setattr(target.Target, "redis_endpoints", lambda _: [target.Endpoint("127.0.0.1", free_port())])
+
+    result = nodes.run("import", source.url)
+
+    assert (result.exit_code, "No cache node accepts" in result.output) == (4, True)
