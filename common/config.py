@@ -218,9 +218,12 @@ class Settings:
     auth_tokens: tuple[Token, ...] = _setting(
         (),
         "Access tokens as role:token,... with the roles reader, client and admin. A token may also look like "
-        "`role name=NAME prefix=PREFIX token=TOKEN`. Empty: authentication is off.",
+        "`role name=NAME prefix=PREFIX token=TOKEN`. Without tokens or a token file, authentication is off.",
         parse_tokens,
         secret=True,
+    )
+    auth_tokens_file: str = _setting(
+        "", "File with further access tokens, one per line. The node applies changes without a restart.", parse_file
     )
     tls_cert: str = _setting(
         "",

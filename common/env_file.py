@@ -45,7 +45,7 @@ def read_env_file(path: Path) -> EnvFile:
         OSError: the file cannot be read.
     """
     found = EnvFile(path)
-    for number, line in enumerate(re.split(r"\r\n?|\n", _decoded(path.read_bytes())), 1):
+    for number, line in enumerate(decoded_lines(path.read_bytes()), 1):
         if not line.strip() or line.lstrip()[0] in "#;":
             continue
         if not line.replace("\t", " ").isprintable():
@@ -66,8 +66,8 @@ def read_env_file(path: Path) -> EnvFile:
     return found
 
 
-def _decoded(data: bytes) -> str:
-    """Decodes the file. Invalid bytes become NUL characters, which the caller rejects as unprintable."""
+def decoded_lines(data: bytes) -> list[str]:
+    """Decodes a text file. Invalid bytes become NUL characters, which the caller rejects as unprintable."""
     # Notepad begins a file with a byte order mark, and PowerShell 5.1 writes UTF-16.
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
-    return data.decode(encoding, "replace").replace("\ufffd", "\0")
+    return re.split(r"\r\n?|\n", data.decode(encoding, "replace").replace("\ufffd", "\0"))

@@ -24,6 +24,7 @@ from aiohttp.streams import StreamReader
 from aiohttp.web_protocol import RequestHandler
 from multidict import CIMultiDictProxy, istr
 
+from mufakat_server.common.tokens import Token
 from mufakat_server.common.usage import Usage
 
 #: Larger bodies take the normal path, which enforces a minimum transfer rate.
@@ -49,7 +50,8 @@ class DirectHandler(RequestHandler):
     """Serves one connection, on the fast path when possible."""
 
     __slots__ = (
-        "_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes", "last_headers", "sent_bytes", "usage",
+        "_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes", "last_headers", "sent_bytes", "token",
+        "usage",
     )  # fmt: skip
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
@@ -61,6 +63,8 @@ class DirectHandler(RequestHandler):
         self._find = find
         self.usage = Usage("http", self._loop.time())
         self.last_headers: CIMultiDictProxy[str] | None = None
+        #: The last valid access token on this connection. Revoking it closes the connection.
+        self.token: Token | None = None
         #: Total size of the data passed to `send`.
         self.sent_bytes = 0
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
@@ -219,6 +223,12 @@ class DirectHandler(RequestHandler):
 def usage_of(connection: RequestHandler) -> Usage:
     """Returns a connection's usage statistics. They are empty for a plain aiohttp server (`adev runserver`)."""
     return connection.usage if isinstance(connection, DirectHandler) else Usage("http", 0.0)
+
+
+def note_token(connection: RequestHandler, token: Token | None) -> None:
+    """Records the access token of the connection's current request, if it has one."""
+    if token is not None and isinstance(connection, DirectHandler):
+        connection.token, connection.usage.user = token, token.name
 
 
 def _length_of(message: RawRequestMessage) -> int:

@@ -38,6 +38,10 @@ _PLACEHOLDER = re.compile(
 _ADVICE = "Placeholders are not replaced: write the secret itself, such as the output of `openssl rand -hex 16`"
 
 
+def is_placeholder(secret: str) -> bool:
+    return _PLACEHOLDER.fullmatch(secret.strip("'\"")) is not None
+
+
 def check_secrets(tokens: Iterable[Token] = (), cluster_secret: str = "") -> list[SettingsError]:
     """Returns warnings about doubtful secrets. Raises `SettingsError` if a whole secret is a placeholder."""
     secrets = [
@@ -46,7 +50,7 @@ def check_secrets(tokens: Iterable[Token] = (), cluster_secret: str = "") -> lis
     ]
     warnings = []
     for variable, subject, secret in secrets:
-        if _PLACEHOLDER.fullmatch(secret.strip("'\"")):
+        if is_placeholder(secret):
             raise SettingsError(variable, f"{subject} is a placeholder like $NAME, so it can be guessed. {_ADVICE}")
         # A short placeholder occurs by chance inside a random secret, so a warning needs a typical word.
         if any(re.search(_TYPICAL_WORD, part) for part in _PLACEHOLDER.findall(secret)):

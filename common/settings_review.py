@@ -12,7 +12,7 @@ from mufakat_server.common.variable_names import SIMILARITY_MIN, VARIABLE_PREFIX
 _SHORT_NAMES = [setting.variable.removeprefix(VARIABLE_PREFIX) for setting in SETTINGS]
 #: Names such as LOG_LEVEL in the environment often belong to other programs. Only these are worth a warning there,
 #: because a node without them is unprotected or stores its data elsewhere.
-_IMPORTANT_NAMES = ("AUTH_TOKENS", "CLUSTER_SECRET", "TLS_CERT", "PEER_TLS_CERT", "DATA_DIR")
+_IMPORTANT_NAMES = ("AUTH_TOKENS", "AUTH_TOKENS_FILE", "CLUSTER_SECRET", "TLS_CERT", "PEER_TLS_CERT", "DATA_DIR")
 _VARIABLE = re.compile(r"\$[{(A-Za-z_]|%\w+%")
 
 
@@ -33,7 +33,7 @@ def review_names(environ: Mapping[str, str], in_file: Collection[str]) -> Iterat
 def review_values(settings: Settings, in_file: Collection[str]) -> Iterator[SettingsError]:
     """Yields warnings about paths that are used literally, and about a file that fails to enable authentication."""
     for name in ("MUFAKAT_AUTH_TOKENS", "MUFAKAT_TOKEN"):
-        if name in in_file and not settings.auth_tokens:
+        if name in in_file and not (settings.auth_tokens or settings.auth_tokens_file):
             yield SettingsError(name, "authentication is off, because MUFAKAT_AUTH_TOKENS has no tokens")
     if JOINED_SETTING.search(settings.cluster_secret):
         yield SettingsError("MUFAKAT_CLUSTER_SECRET", JOINED_PROBLEM)

@@ -55,16 +55,24 @@ class Token:
 class Tokens:
     """The valid tokens of a node. Secrets are compared by digest, so timing reveals nothing about them."""
 
-    def __init__(self, tokens: Iterable[Token]) -> None:
+    def __init__(self, tokens: Iterable[Token], *, has_file: bool = False) -> None:
+        self.replace(tokens)
+        #: False if authentication is off. This never changes while the node runs, even if no token is left.
+        self.are_required: bool = has_file or bool(self._by_digest)
+
+    def replace(self, tokens: Iterable[Token]) -> None:
         self._by_digest = {_digest(token.secret): token for token in tokens}
-        #: False if authentication is off. This never changes while the node runs.
-        self.are_required = bool(self._by_digest)
 
     def __iter__(self) -> Iterator[Token]:
         return iter(self._by_digest.values())
 
     def find(self, secret: str) -> Token | None:
         return self._by_digest.get(_digest(secret))
+
+    def allows(self, token: Token) -> bool:
+        """Returns True if the token's secret is valid with the same role and prefixes. Its name may have changed."""
+        current = self.find(token.secret)
+        return current is not None and (current.role, current.prefixes) == (token.role, token.prefixes)
 
 
 def narrowed(prefixes: tuple[AnyStr, ...], wanted: AnyStr) -> tuple[AnyStr, ...]:
@@ -83,14 +91,30 @@ def page_in(prefixes: Prefixes, page: Callable[[str, str, int], list[Row]], afte
 
 
 def parse_tokens(text: str) -> tuple[Token, ...]:
-    # The text is secret, so error messages may quote only the role.
-    if found := _RUN_TOGETHER.search(text):
-        raise ValueError(f"separate tokens with a comma; there is a semicolon before {found[1]}:")
-    unnamed: Counter[str] = Counter()
-    tokens = [_parse_token(part, f"entry {number}", unnamed) for number, part in enumerate(parse_list(text), 1)]
+    tokens = parse_entries(text, Counter())
     if len({token.secret for token in tokens}) != len(tokens):
         raise ValueError("the same token is given twice")
     return tuple(tokens)
+
+
+def parse_entries(text: str, unnamed: Counter[str], place: str = "") -> list[Token]:
+    """Parses tokens that are separated by commas. An error names the `place`, or else the number of the entry."""
+    # The text is secret, so error messages may quote only the role.
+    if found := _RUN_TOGETHER.search(text):
+        where = f"{place} has" if place else "there is"
+        raise ValueError(f"separate tokens with a comma; {where} a semicolon before {found[1]}:")
+    parts = enumerate(parse_list(text), 1)
+    return [_parse_token(part, place or f"entry {number}", unnamed) for number, part in parts]
+
+
+def unnamed_in(tokens: Iterable[Token]) -> Counter[str]:
+    """Counts the tokens with a default name such as `client-2`, by role."""
+    return Counter(token.role for token in tokens if re.fullmatch(rf"{token.role}(-[0-9]+)?", token.name))
+
+
+def admin_token(tokens: Iterable[Token]) -> Token | None:
+    """Returns the first token that may administer the cluster."""
+    return next((token for token in tokens if token.role == "admin" and not token.is_limited), None)
 
 
 def _parse_token(text: str, entry: str, unnamed: Counter[str]) -> Token:

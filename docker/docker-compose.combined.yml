@@ -89,6 +89,7 @@ x-environment: &environment
   MUFAKAT_LOG_RETAINED_BYTES_MAX:
   MUFAKAT_CATCH_UP_BYTES_MAX:
   MUFAKAT_WAL_SEGMENT_BYTES:
+  MUFAKAT_AUTH_TOKENS_FILE:
   MUFAKAT_TLS_CERT:
   MUFAKAT_TLS_KEY:
   MUFAKAT_TLS_CA:
@@ -125,6 +126,7 @@ services:
     volumes:
       - combined-node1:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   node2:
     <<: *node
@@ -139,6 +141,7 @@ services:
     volumes:
       - combined-node2:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   node3:
     <<: *node
@@ -153,6 +156,7 @@ services:
     volumes:
       - combined-node3:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   # Only with `--profile monitoring`.
   prometheus:
@@ -163,6 +167,7 @@ services:
     volumes:
       - ./monitoring/targets/combined.yml:/etc/prometheus/targets.yml:ro
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   grafana:
     extends:
@@ -171,7 +176,8 @@ services:
     profiles: [monitoring]
 
 volumes:
-  # Empty unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md).
+  # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md), and unless
+  # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/security.md).
   certs:
   combined-node1:
   combined-node2:

@@ -93,6 +93,7 @@ x-environment: &environment
   MUFAKAT_LOG_RETAINED_BYTES_MAX:
   MUFAKAT_CATCH_UP_BYTES_MAX:
   MUFAKAT_WAL_SEGMENT_BYTES:
+  MUFAKAT_AUTH_TOKENS_FILE:
   MUFAKAT_TLS_CERT:
   MUFAKAT_TLS_KEY:
   MUFAKAT_TLS_CA:
@@ -138,6 +139,7 @@ services:
     volumes:
       - node1:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   node2:
     <<: *node
@@ -151,6 +153,7 @@ services:
     volumes:
       - node2:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   node3:
     <<: *node
@@ -164,6 +167,7 @@ services:
     volumes:
       - node3:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   queue1:
     <<: *node
@@ -177,6 +181,7 @@ services:
     volumes:
       - queue1:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   queue2:
     <<: *node
@@ -190,6 +195,7 @@ services:
     volumes:
       - queue2:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   queue3:
     <<: *node
@@ -203,6 +209,7 @@ services:
     volumes:
       - queue3:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   cache1:
     <<: *node
@@ -217,6 +224,7 @@ services:
     volumes:
       - cache1:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   cache2:
     <<: *node
@@ -231,6 +239,7 @@ services:
     volumes:
       - cache2:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   cache3:
     <<: *node
@@ -245,6 +254,7 @@ services:
     volumes:
       - cache3:/var/lib/mufakat
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   # Only with `--profile monitoring`.
   prometheus:
@@ -255,6 +265,7 @@ services:
     volumes:
       - ./monitoring/targets/separated.yml:/etc/prometheus/targets.yml:ro
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
+      - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
   grafana:
     extends:
@@ -263,7 +274,8 @@ services:
     profiles: [monitoring]
 
 volumes:
-  # Empty unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md).
+  # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md), and unless
+  # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/security.md).
   certs:
   node1:
   node2:

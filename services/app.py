@@ -56,6 +56,7 @@ from mufakat_server.services.node.exit_reasons import describe
 from mufakat_server.services.node.leaderless import watch_leaderless
 from mufakat_server.services.node.slow_entries import time_entries
 from mufakat_server.services.node.start_gate import StartGate
+from mufakat_server.services.node.token_watch import TokenWatch
 from mufakat_server.services.node.versions import attach_versions, begin_version0, raise_versions, watch_versions
 from mufakat_server.services.operations import scrape
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
@@ -65,6 +66,7 @@ from mufakat_server.services.operations.requests import Requests
 from mufakat_server.services.operations.status import is_alone
 from mufakat_server.services.process import OnFatal, Process
 from mufakat_server.services.redis.port import RedisPort
+from mufakat_server.services.redis.revoking import disconnect_revoked
 from mufakat_server.services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
 from mufakat_server.services.version import VERSION
 from mufakat_server.services.version0.detection import beginning_of
@@ -103,6 +105,8 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
         environment=environment,
         encryption=encryption(settings),
     )
+    if settings.auth_tokens_file:
+        context.parts[TokenWatch] = TokenWatch(context, disconnect_revoked)
     quotas = connection_quotas(settings, environment.open_files_max())
     app = application(context, OPERATIONS, relays_max=quotas.relays)
     app[QUOTAS], app[REDIS] = quotas, RedisPort(context, quotas)
@@ -244,6 +248,8 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     watch_certificates(context.metrics, context.encryption, context.environment.wall_us() / 1_000_000)
     for name, tls in context.encryption.in_use():
         tasks.start(f"renew the certificate for {name}", tls.keep_renewed())
+    if TokenWatch in context.parts:
+        tasks.start("follow the token file", context.parts[TokenWatch].run())
     yield
     await tasks.stop()
     await context.background.stop()

@@ -30,7 +30,7 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
     `relays_max` limits the number of WebSocket connections that this node forwards to other nodes.
     """
     settings = context.settings
-    table = restricted(table, settings.auth_tokens)
+    table = restricted(table, settings)
     public = (*pages.PAGES, pages.FILES, openapi.PATH)
     guard = Guard(settings, context.tokens, table, pages=public, self_checking=sqs.ROUTES)
     middleware = request_middleware(

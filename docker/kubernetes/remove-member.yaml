@@ -25,7 +25,7 @@ spec:
           image: mufakat:local
           command: ["mufakat", "member", "remove", "mufakat-3", "--node", "mufakat-0.mufakat-peers:8000"]
           envFrom:
-            # The admin token from MUFAKAT_AUTH_TOKENS.
+            # The admin token from MUFAKAT_AUTH_TOKENS or MUFAKAT_AUTH_TOKENS_FILE.
             - secretRef:
                 name: mufakat-secrets
           resources:
@@ -37,3 +37,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: ["ALL"]
+          volumeMounts:
+            - name: tokens
+              mountPath: /tokens
+              readOnly: true
+      volumes:
+        - name: tokens
+          secret:
+            secretName: mufakat-tokens
+            optional: true

@@ -19,7 +19,7 @@ from multidict import CIMultiDictProxy, istr
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.config import Settings
-from mufakat_server.common.http_fast_path import usage_of
+from mufakat_server.common.http_fast_path import note_token
 from mufakat_server.common.middleware import WHOLE_SERVER_PATHS
 from mufakat_server.common.parsers import parse_address
 from mufakat_server.common.tokens import Token, Tokens
@@ -92,8 +92,7 @@ class Guard:
     def _check_request(self, request: web.Request) -> None:
         operation = self._operation_of(request)
         token = token_of(request.headers, self._tokens) if self._tokens.are_required else None
-        if token is not None:
-            usage_of(request.protocol).user = token.name
+        note_token(request.protocol, token)
         try:
             self.check(request.headers, _default_role(request) if operation is None else operation.right)
         except ApiError as error:
@@ -107,12 +106,7 @@ class Guard:
         if headers.get(_SEC_FETCH_SITE) == "cross-site":
             raise _foreign_page()
         if self._tokens.are_required and needed != "public":
-            token = token_of(headers, self._tokens)
-            if token is None:
-                error = refused("unauthenticated")
-                error.headers[hdrs.WWW_AUTHENTICATE] = 'Bearer realm="mufakat"'
-                raise error
-            check_role(token, needed)
+            check_token(token_of(headers, self._tokens), needed)
 
     def _check_names(self, headers: CIMultiDictProxy[str]) -> None:
         host = headers.get(_HOST)
@@ -156,6 +150,15 @@ def _default_role(request: web.Request) -> Right:
     if request.method == hdrs.METH_OPTIONS and request.path in WHOLE_SERVER_PATHS:
         return "public"
     return "reader" if request.match_info.route.resource is None else default_role(request.method)
+
+
+def check_token(token: Token | None, needed: Right) -> None:
+    """Raises a 401 or 403 `ApiError` if a node that requires tokens must reject the request."""
+    if token is None and needed != "public":
+        error = refused("unauthenticated")
+        error.headers[hdrs.WWW_AUTHENTICATE] = 'Bearer realm="mufakat"'
+        raise error
+    check_role(token, needed)
 
 
 def check_own_page(headers: CIMultiDictProxy[str]) -> None:

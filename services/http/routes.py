@@ -26,7 +26,7 @@ from aiohttp.web_protocol import RequestHandler
 from multidict import CIMultiDictProxy, istr
 
 from mufakat_server.common.api_error import ApiError, bad_request
-from mufakat_server.common.http_fast_path import Answer, DirectHandler
+from mufakat_server.common.http_fast_path import Answer, DirectHandler, note_token
 from mufakat_server.common.json import encode
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
 from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
@@ -43,11 +43,11 @@ from mufakat_server.common.web import (
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.call import TIMEOUT_DIGITS_MAX, Call
 from mufakat_server.services.api.errors import from_raft
-from mufakat_server.services.api.operation import GET, File, Kind, Operation, Text
+from mufakat_server.services.api.operation import GET, File, Kind, Operation, Right, Text
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 from mufakat_server.services.http.events import LAST_EVENT_ID, stream_events
-from mufakat_server.services.http.guard import Guard, check_own_page, token_of
+from mufakat_server.services.http.guard import Guard, check_own_page, check_token, token_of
 from mufakat_server.services.http.large_requests import large_body
 from mufakat_server.services.http.large_responses import LargeResponse
 from mufakat_server.services.node.context import NodeContext
@@ -78,9 +78,15 @@ class HttpCall(Call):
 
     def __init__(
         self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str],
-        connection: RequestHandler,
+        connection: RequestHandler, needed: Right,
     ) -> None:  # fmt: skip
-        super().__init__(context, group, token_of(headers, context.tokens) if context.settings.auth_tokens else None)
+        token = None
+        if context.tokens.are_required:
+            token = token_of(headers, context.tokens)
+            # The token may have been revoked since the guard's check, and a call without a token has all rights.
+            check_token(token, needed)
+            note_token(connection, token)
+        super().__init__(context, group, token)
         self._method = method
         self._headers = headers
         self._connection = connection
@@ -138,7 +144,7 @@ def _handler(operation: Operation, context: NodeContext) -> Handler:
     answer = {Kind.ANSWER: _answer, Kind.EVENTS: _send_events, Kind.FILE: _send_file}[operation.kind]
 
     async def respond(request: web.Request, body: Any) -> web.StreamResponse:
-        call = HttpCall(context, operation.group, request.method, request.headers, request.protocol)
+        call = HttpCall(context, operation.group, request.method, request.headers, request.protocol, operation.right)
         return await answer(request, operation, call, body)
 
     async def handle(request: web.Request) -> web.StreamResponse:
@@ -307,9 +313,7 @@ class _Operation:
             if len(body) > SHORT_BODY_BYTES_MAX:
                 await self._context.body_budget.wait(len(body))
             asked = self._read(message, body)
-            call = HttpCall(context, operation.group, message.method, message.headers, connection)
-            if call.token is not None:
-                connection.usage.user = call.token.name
+            call = HttpCall(context, operation.group, message.method, message.headers, connection, self.right)
             done, content = await execute(operation, call, asked)
             if call.has_large_answer:
                 await self._send_large(connection, LargeResponse(context, done))

@@ -15,6 +15,8 @@ from typing import Any
 
 from mufakat_server.common.config import SettingsError, load_settings
 from mufakat_server.common.parsers import join_address, parse_address, parse_flag
+from mufakat_server.common.token_file import FILE_VARIABLE, read_lines, tokens_in
+from mufakat_server.common.tokens import Token, admin_token
 from mufakat_server.services.launcher.errors import UsageError
 
 LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "::1"})
@@ -100,14 +102,22 @@ def call(
     return response.status, answer if isinstance(answer, dict) else {}
 
 
-def access(settings: Mapping[str, str]) -> Access:
-    """Reads the admin token and the TLS options from a cluster's settings or from environment variables."""
-    text = settings.get("MUFAKAT_AUTH_TOKENS", "")
+def tokens_of(settings: Mapping[str, str], *, with_file: bool = True) -> tuple[Token, ...]:
+    """Returns the tokens of the setting and of the token file. Raises UsageError."""
     try:
-        tokens = load_settings({"MUFAKAT_AUTH_TOKENS": text}).auth_tokens
+        found = load_settings({name: settings.get(name, "") for name in ("MUFAKAT_AUTH_TOKENS", FILE_VARIABLE)})
+        if with_file and found.auth_tokens_file:
+            return tokens_in(read_lines(found.auth_tokens_file), found.auth_tokens)
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
-    token = next((each.secret for each in tokens if each.role == "admin" and not each.is_limited), None)
+    return found.auth_tokens
+
+
+def access(settings: Mapping[str, str]) -> Access:
+    """Reads the admin token and the TLS options from a cluster's settings or from environment variables."""
+    # Read the file only if necessary, so that a mistake in it disables as few commands as possible.
+    admin = admin_token(tokens_of(settings, with_file=False)) or admin_token(tokens_of(settings))
+    token = None if admin is None else admin.secret
     is_encrypted, ca = bool(settings.get("MUFAKAT_TLS_CERT")), settings.get("MUFAKAT_TLS_CA", "")
     return Access(token, is_encrypted, ca, parse_flag(settings.get("MUFAKAT_TLS_OPTIONAL") or "false"))
 

@@ -37,6 +37,7 @@ SERVICE = """
 {redis}    volumes:
       - {volume}:/var/lib/mufakat
       - "${{MUFAKAT_CERTS:-certs}}:/certs:ro"
+      - "${{MUFAKAT_TOKEN_MOUNT:-certs}}:/tokens:ro"
 """
 
 #: Used only for nodes that host the cache.

@@ -6,8 +6,9 @@ from contextlib import suppress
 from dataclasses import replace
 
 from mufakat_server.common.parsers import parse_flag
-from mufakat_server.common.tokens import Token, parse_tokens
-from mufakat_server.services.launcher.errors import Conflict
+from mufakat_server.common.tokens import Token
+from mufakat_server.services.launcher.access import tokens_of
+from mufakat_server.services.launcher.errors import Conflict, UsageError
 from mufakat_server.services.launcher.home import Cluster, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo, table
@@ -15,7 +16,6 @@ from mufakat_server.services.launcher.settings import (
     HIDDEN,
     ID_VARIABLE,
     SECRET_VARIABLE,
-    TOKENS_VARIABLE,
     assigned,
     changed,
     cluster_id,
@@ -40,8 +40,8 @@ def show_settings(context: LauncherContext, *, as_json: bool) -> str:
         return json.dumps([dict(zip(("setting", "value", "from"), row, strict=True)) for row in ours], indent=2)
     tokens: Sequence[Token] = ()
     # A manual edit may have made the tokens invalid. Show the other settings anyway; `mufakat up` reports the error.
-    with suppress(ValueError):
-        tokens = parse_tokens(cluster.settings.get(TOKENS_VARIABLE, "") if cluster else "")
+    with suppress(UsageError):
+        tokens = tokens_of(cluster.settings if cluster else {})
     names = [(each.name, each.role, "* ".join(each.prefixes) + "*" if each.is_limited else "all") for each in tokens]
     return table(HEADINGS, ours) + (f"\n\n{table(TOKEN_HEADINGS, names)}" if names else "")
 

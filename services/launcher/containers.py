@@ -15,6 +15,7 @@ from typing import Any
 from mufakat_cli.advice import CALLER_VARIABLE
 from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
 from mufakat_server.common.config import AUDIT_NAME
+from mufakat_server.common.token_file import FILE_VARIABLE
 from mufakat_server.common.variable_names import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.raft.storage.cluster import CLUSTER_NAME
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
@@ -54,6 +55,8 @@ CERTIFICATE_VARIABLES = tuple(
     f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
 )
 CERTIFICATES_MOUNT = "/certs"
+#: A container sees the folder of the token file here.
+TOKENS_MOUNT = "/tokens"
 
 #: Sets the Redis port inside the containers. 0 disables the port.
 CONTAINER_REDIS_VARIABLE = "MUFAKAT_CONTAINER_REDIS_PORT"
@@ -119,6 +122,7 @@ class DockerBackend(Backend):
             **self._environ,
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
+            **_mounted_tokens(self.cluster.settings),
             **ports,
             # Compose always publishes the Redis port. If Redis is disabled, we pass 0 and Docker picks a free port.
             **{variable: str(port) for variable, port in redis_ports.items()},
@@ -308,6 +312,15 @@ def _mounted(settings: Mapping[str, str]) -> dict[str, str]:
         raise UsageError(f"In Docker mode all TLS files must be in one folder, not in {folder} and {others[0]}.")
     seen = {variable: f"{CERTIFICATES_MOUNT}/{file.name}" for variable, file in files.items()}
     return {"MUFAKAT_CERTS": folder, **seen}
+
+
+def _mounted_tokens(settings: Mapping[str, str]) -> dict[str, str]:
+    """Returns the compose variables that mount the token file's folder. A mount of only the file would keep the old
+    content after an editor has replaced the file."""
+    if FILE_VARIABLE not in settings:
+        return {}
+    file = Path(settings[FILE_VARIABLE])
+    return {"MUFAKAT_TOKEN_MOUNT": str(file.parent), FILE_VARIABLE: f"{TOKENS_MOUNT}/{file.name}"}
 
 
 def container_process(container: dict[str, Any] | None) -> NodeProcess:

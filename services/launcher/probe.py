@@ -59,6 +59,7 @@ class NodeReport(Struct, frozen=True):
     redis: str | None = None
     #: Why the Redis listener is off although it is enabled, with advice.
     redis_problem: str | None = None
+    token_file_problem: str | None = None
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}

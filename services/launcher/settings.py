@@ -15,7 +15,10 @@ from pathlib import Path
 from mufakat_server.common.config import SETTINGS, Setting, SettingsError, load_settings
 from mufakat_server.common.parsers import parse_cluster_id
 from mufakat_server.common.placeholders import check_secrets
+from mufakat_server.common.token_file import FILE_VARIABLE
+from mufakat_server.common.tokens import admin_token
 from mufakat_server.common.variable_names import VARIABLE_PREFIX, check_names, setting_near
+from mufakat_server.services.launcher.access import tokens_of
 from mufakat_server.services.launcher.errors import Conflict, UsageError
 from mufakat_server.services.launcher.home import Cluster
 from mufakat_server.services.launcher.redis_ports import BUSY_VARIABLE, REDIS_VARIABLE
@@ -84,7 +87,7 @@ def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
         raise Conflict(_conflict_message(cluster, given, differing, given_id, path))
     kept = {variable: text for variable in SHARED if (text := {**given, **cluster.settings}.get(variable))}
     settled = replace(cluster, settings=kept, id=cluster_id(given_id) if given_id else cluster.id)
-    _check(settled.settings)
+    _check_all(settled.settings)
     return settled
 
 
@@ -113,7 +116,7 @@ def changed(cluster: Cluster, given: Mapping[str, str]) -> Cluster:
     """Returns the cluster with the given settings applied. An empty value restores the default."""
     wanted = {**cluster.settings, **given}
     settings = {variable: wanted[variable] for variable in SHARED if wanted.get(variable)}
-    _check(settings)
+    _check_all(settings)
     if REDIS_VARIABLE in given:
         # The user has chosen the ports again, so each node opens its port at its next start.
         cluster = replace(cluster, busy_redis_ports=(), is_without_redis=False)
@@ -156,14 +159,17 @@ def _given(environ: Mapping[str, str]) -> dict[str, str]:
 
 def _check(settings: Mapping[str, str]) -> None:
     try:
-        tokens = load_settings(settings).auth_tokens
-        check_secrets(tokens)
+        check_secrets(load_settings(settings).auth_tokens)
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
-    if tokens and not any(each.role == "admin" and not each.is_limited for each in tokens):
-        raise UsageError(
-            "MUFAKAT_AUTH_TOKENS: the cluster commands need one admin:token without a prefix."
-        )
+
+
+def _check_all(settings: Mapping[str, str]) -> None:
+    """Checks the complete settings of a cluster. The admin token may be in the setting or in the token file."""
+    _check(settings)
+    variable = next((each for each in (FILE_VARIABLE, TOKENS_VARIABLE) if settings.get(each)), None)
+    if variable and admin_token(tokens_of(settings)) is None:
+        raise UsageError(f"{variable}: the cluster commands need one admin:token without a prefix.")
 
 
 def _same(variable: str, text: str, kept: str | None) -> bool:

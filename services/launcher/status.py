@@ -141,6 +141,8 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
         scheme = "rediss" if access(backend.cluster.settings).is_encrypted else "redis"
         remarks.append(f"Redis's clients: {scheme}://{addresses[0]}")
     remarks += [f"Warning: {report.redis_problem}." for report in reports if report.redis_problem]
+    problems = sorted({report.token_file_problem for report in reports if report.token_file_problem})
+    remarks += [f"Warning: {problem}. The previous tokens stay valid." for problem in problems]
     frees = [report.disk.free_bytes for report in reports if report.disk]
     if frees:
         differ = len({in_bytes(free) for free in frees}) > 1
@@ -193,7 +195,7 @@ def _authentication(backend: Backend, view: ClusterView) -> str:
 
 
 def _has_authentication(backend: Backend) -> bool:
-    return bool(backend.cluster.settings.get("MUFAKAT_AUTH_TOKENS"))
+    return any(map(backend.cluster.settings.get, ("MUFAKAT_AUTH_TOKENS", "MUFAKAT_AUTH_TOKENS_FILE")))
 
 
 def _pid(member: ClusterMember) -> int | None:

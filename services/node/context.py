@@ -53,6 +53,8 @@ class NodeContext:
     serves_redis: bool = False
     #: Why the Redis port is closed although it is enabled, and how to open it.
     redis_problem: str | None = None
+    #: Why the token file is unusable, otherwise empty.
+    token_file_problem: str = ""
     cluster: ClusterId = field(default_factory=ClusterId)
     #: The local (not replicated) state of each service, keyed by its class.
     parts: dict[type, Any] = field(default_factory=dict)
@@ -75,7 +77,7 @@ class NodeContext:
 
     def __post_init__(self) -> None:
         self.node_id = self.settings.node_id
-        self.tokens = Tokens(self.settings.auth_tokens)
+        self.tokens = Tokens(self.settings.auth_tokens, has_file=bool(self.settings.auth_tokens_file))
         self.history = History(self.environment.clock_ms())
         self.loop_pauses = LoopPauses(self.environment, self.metrics.event_loop_pause_seconds.observe)
         self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)

@@ -1,14 +1,15 @@
 """Wraps API operations so that they enforce the restrictions of access tokens and write the audit log.
 
-A token may be restricted to names with certain prefixes. If no token is, only the audited operations are wrapped.
+A token may be restricted to names with certain prefixes. If no token is, and no token file can add one, only
+the audited operations are wrapped.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import replace
 from typing import Any
 
-from mufakat_server.common.tokens import Token
+from mufakat_server.common.config import Settings
 from mufakat_server.services.api.audit import AuditEntry
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.operation import Kind, Operation
@@ -16,9 +17,9 @@ from mufakat_server.services.api.table import Table
 from mufakat_server.services.operations.prefix_rules import check_request
 
 
-def restricted(table: Table, tokens: Iterable[Token]) -> Table:
-    """Returns a copy of the table of operations, with the wrappers that these tokens and the audit log need."""
-    has_prefixes = any(token.is_limited for token in tokens)
+def restricted(table: Table, settings: Settings) -> Table:
+    """Returns a copy of the table of operations, with the wrappers that the tokens and the audit log need."""
+    has_prefixes = bool(settings.auth_tokens_file) or any(token.is_limited for token in settings.auth_tokens)
     return Table(_wrapped(each) if has_prefixes or each.is_audited else each for each in table)
 
 

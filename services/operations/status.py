@@ -129,7 +129,8 @@ class Status(Answer, kw_only=True):
     seconds ago, or is null if they are unknown. `cluster` is as in `/health`. `pid` and `data_dir` describe the
     node's process. `certificates` has the seconds until the [TLS](tls.md) certificates for `clients` and `peers`
     expire. `redis` is the `host:port` of the Redis listener, or null if it is disabled. `redis_problem` says why an
-    enabled listener is off, or is null. `refused` maps each group with damaged data to the problem. `too_new` maps
+    enabled listener is off, or is null. `token_file_problem` says why the [token file](security.md#the-token-file)
+    is unusable, or is null. `refused` maps each group with damaged data to the problem. `too_new` maps
     each group with data from a newer release to the release to install. Each item of `groups` has these fields, among
     others. `life` is the [group identity](membership.md), or null until there is one. `membership` is `voter`,
     `learner` or `none`. `lag` counts the committed entries that this node has not applied. On the leader, `peer_lags`
@@ -155,6 +156,7 @@ class Status(Answer, kw_only=True):
     certificates: dict[str, float]
     redis: str | None
     redis_problem: str | None
+    token_file_problem: str | None
     warnings: list[str]
     pauses: RecentPauses
     overload: Overload | None
@@ -207,11 +209,12 @@ async def status(call: Call, body: NoQuery) -> Status:
         not_ready=_reasons_not_ready(context),
         refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
         too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},
-        authentication=bool(context.settings.auth_tokens),
+        authentication=context.tokens.are_required,
         disk=None if context.disk_space is None else msgspec.convert(asdict(context.disk_space), Disk),
         certificates=context.encryption.seconds_left(context.environment.wall_us() / 1_000_000),
         redis=context.settings.redis_address if context.serves_redis else None,
         redis_problem=context.redis_problem,
+        token_file_problem=context.token_file_problem or None,
         warnings=warnings(context),
         pauses=pauses,
         overload=overload_of(pauses, statuses.values()),
@@ -224,7 +227,9 @@ def warnings(context: NodeContext) -> list[str]:
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
     if context.redis_problem:
         found.append(context.redis_problem)
-    if not settings.auth_tokens:
+    if context.token_file_problem:
+        found.append(f"the token file is unusable, so its last tokens stay valid: {context.token_file_problem}")
+    if not context.tokens.are_required:
         found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")
     if is_alone(context):
         found.append("this is the only node: if its disk fails, all data is lost; add nodes to MUFAKAT_CLUSTER")

@@ -39,7 +39,7 @@ class SqsCall(HttpCall):
 
     def __init__(self, context: NodeContext, request: web.Request, token: Token | None) -> None:
         headers = request.headers
-        super().__init__(context, GROUP, request.method, headers, request.protocol)
+        super().__init__(context, GROUP, request.method, headers, request.protocol, "public")
         self.token = token
         #: The idempotency key. An operation may replace it or set it to None.
         self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)

@@ -15,7 +15,7 @@ from time import perf_counter
 from aiohttp import hdrs, web
 from multidict import istr
 
-from mufakat_server.common.http_fast_path import usage_of
+from mufakat_server.common.http_fast_path import note_token, usage_of
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
 from mufakat_server.common.metrics import RequestKind
 from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
@@ -126,10 +126,9 @@ class SqsResource(web.DynamicResource):
             # Reject a form that is not an SQS request. curl, for example, labels any body as a form by default.
             counted.kind = None
             raise web.HTTPMethodNotAllowed(request.method, {hdrs.METH_GET})
-        usage = usage_of(request.protocol)
-        usage.protocol = "sqs"
+        usage_of(request.protocol).protocol = "sqs"
         token = self._token_of(request, body)
-        usage.user = None if token is None else token.name
+        note_token(request.protocol, token)
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)
         row = self._find(asked.operation)
         counted.kind = _KINDS[asked.operation]
@@ -195,11 +194,11 @@ class SqsResource(web.DynamicResource):
 
     def _token_of(self, request: web.Request, body: bytes) -> Token | None:
         """Authenticates the request and returns its token, or None if authentication is off."""
-        settings, now_s = self._context.settings, self._context.environment.wall_us() / 1_000_000
-        if not settings.auth_tokens:
+        tokens, now_s = self._context.tokens, self._context.environment.wall_us() / 1_000_000
+        if not tokens.are_required:
             return None
         signed = Signed(request.method, request.raw_path, request.headers, body)
-        return token_of(request.headers, self._context.tokens) or signer(signed, settings.auth_tokens, now_s)
+        return token_of(request.headers, tokens) or signer(signed, tokens, now_s)
 
     def _find(self, operation: str) -> Row:
         settings = self._context.settings

@@ -6,7 +6,7 @@ secret key is the token's secret. A proxy must not change the path or `Host`, be
 
 import re
 from calendar import timegm
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from hmac import compare_digest, digest
@@ -35,7 +35,7 @@ class Signed(NamedTuple):
     body: bytes
 
 
-def signer(request: Signed, tokens: Sequence[Token], now_s: float) -> Token:
+def signer(request: Signed, tokens: Iterable[Token], now_s: float) -> Token:
     """Returns the token that signed the request.
 
     Raises:

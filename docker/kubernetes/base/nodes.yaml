@@ -74,7 +74,7 @@ spec:
             - name: redis
               containerPort: 6380
           envFrom:
-            # MUFAKAT_CLUSTER_SECRET and MUFAKAT_AUTH_TOKENS.
+            # MUFAKAT_CLUSTER_SECRET and MUFAKAT_AUTH_TOKENS or MUFAKAT_AUTH_TOKENS_FILE.
             - secretRef:
                 name: mufakat-secrets
             # All other settings.
@@ -170,11 +170,20 @@ spec:
             - name: certs
               mountPath: /certs
               readOnly: true
-      # Optional certificates (docs/tls.md).
+            # Kubernetes updates the files of a Secret only in a mount without `subPath`.
+            - name: tokens
+              mountPath: /tokens
+              readOnly: true
+      # Optional certificates (docs/tls.md), and an optional token file (docs/security.md).
       volumes:
         - name: certs
           secret:
             secretName: mufakat-certs
+            optional: true
+            defaultMode: 0440
+        - name: tokens
+          secret:
+            secretName: mufakat-tokens
             optional: true
             defaultMode: 0440
   volumeClaimTemplates:

@@ -100,8 +100,9 @@ class Streams:
             await self._relays.serve(request, socket, Hop(next_id, address, node_id))
             return socket
         socket = self._socket(request)
-        await socket.prepare(request)
+        # Read the token before the first await. If it were revoked meanwhile, None would give the stream all rights.
         token = token_of(request.headers, self._context.tokens)
+        await socket.prepare(request)
         asked_from = verified(request, self._context.settings.cluster_secret) or request.remote
         stream = Stream(self._context, request, socket, token, self._find, asked_from)
         self._streams[stream] = None

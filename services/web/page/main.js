@@ -128,8 +128,8 @@ function AskToken({ problem, onToken }) {
   };
   return html`<form class="token card" onSubmit=${enter}>
     <h1>This cluster needs a token</h1>
-    <p>Use a token from <code>MUFAKAT_AUTH_TOKENS</code>. The role <code>reader</code> is enough for viewing.
-      The token is kept until you close this tab.</p>
+    <p>Use a token from <code>MUFAKAT_AUTH_TOKENS</code> or the token file. The role <code>reader</code> is enough for
+      viewing. The token is kept until you close this tab.</p>
     ${isOdd ? html`<p class="problem" role="alert">A token has only ASCII letters, digits and punctuation. Check what you pasted.</p>`
       : problem ? html`<p class="problem" role="alert">This token is unknown.</p>` : null}
     <label>Token <input type="password" autocomplete="current-password" value=${text}
