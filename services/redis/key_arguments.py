@@ -25,14 +25,14 @@ def _streams(start: int, words: Arguments) -> Sequence[int]:
     return range(first, first + (len(words) - first) // 2)
 
 
-def _destination(start: int, words: Arguments) -> Sequence[int]:
-    """Returns the position of the key after the last `STORE` or `STOREDIST`, if there is one."""
+def _destination(start: int, options: tuple[bytes, ...], words: Arguments) -> Sequence[int]:
+    """Returns the position of the key after the last of these options, if there is one."""
     found: list[int] = []
     while start < len(words) - 1:
         option = words[start].upper()
-        if option in (b"STORE", b"STOREDIST"):
+        if option in options:
             found = [start + 1]
-        start += 2 if option in (b"STORE", b"STOREDIST", b"BY", b"GET") else 1
+        start += 2 if option in (*options, b"BY", b"GET") else 1
     return found
 
 
@@ -48,10 +48,10 @@ MOVABLE: dict[str, Callable[[Arguments], Sequence[int]]] = {
     **dict.fromkeys(["eval", "eval_ro", "evalsha", "evalsha_ro"], partial(_counted, 2)),
     "xread": partial(_streams, 1),
     "xreadgroup": partial(_streams, 4),
-    "sort": partial(_destination, 2),
+    "sort": partial(_destination, 2, (b"STORE",)),
     "sort_ro": lambda _: (),
-    "georadius": partial(_destination, 6),
-    "georadiusbymember": partial(_destination, 5),
+    "georadius": partial(_destination, 6, (b"STORE", b"STOREDIST")),
+    "georadiusbymember": partial(_destination, 5, (b"STORE", b"STOREDIST")),
 }
 
 #: The flags of the first key, and after a comma those of the other keys if they differ. An unlisted command has
@@ -62,7 +62,7 @@ _FLAGS = _by_name({
     "RO access,OW update": "copy georadius georadiusbymember sort",
     "RM delete": "del unlink",
     "OW insert": "msetnx setnx",
-    "OW update": "mset psetex restore set setex",
+    "OW update": "mset psetex restore restore-asking set setex",
     "OW update,RO access": "bitop geosearchstore sdiffstore sinterstore sunionstore zdiffstore zinterstore "
     "zrangestore zunionstore",
     "RW access": "pfcount",
@@ -104,7 +104,7 @@ def flags_of(command: Command, words: Arguments) -> tuple[list[str], list[str]]:
     text = _FLAGS.get(name, "RO access" if command.right == "reader" else "RW access update")
     if name == "set" and b"GET" in map(bytes.upper, words[3:]):
         text = "RW access update"
-    elif name == "bitfield" and {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, words[2:])):
+    elif name == "bitfield" and len(words) % 3 == 2 and {*map(bytes.upper, words[2::3])} <= {b"GET"}:
         text = "RO access"
     first, _, others = text.partition(",")
     return first.split(), (others or first).split()

@@ -115,6 +115,8 @@ async def test_all_commands_have_the_keys_and_key_flags_of_redis(client, real):
         asked = [("COMMAND", "GETKEYSANDFLAGS", *name, *tail) for tail in sorted(tails)]
         replies = zip(asked, await client.together(*asked), await real.together(*asked), strict=True)
         different |= {words[2:]: (ours, theirs) for words, ours, theirs in replies if ours != theirs}
+    # Redis finds no key in a `PFMERGE` without sources, although that command is valid.
+    different = {words: both for words, both in different.items() if (words[0], len(words)) != (b"pfmerge", 2)}
 
     assert len(names) > len(COMMANDS)
-    assert {} == different
+    assert not different, "\n".join(map(str, different.items()))
