@@ -30,6 +30,7 @@ from tests.cluster.tools import Cluster, kill_process_of
 #: The commands to fetch dependencies, to build and to run, per language.
 LANGUAGES = {
     "python": ([], [], [sys.executable, "work.py"]),
+    "php": ([], [], ["php", "work.php"]),
     "ruby": ([], [], ["ruby", "work.rb"]),
     "node": (["npm", "install", "--no-audit", "--no-fund", "--no-package-lock"], [], ["node", "work.js"]),
     "go": (["go", "get", "."], ["go", "build", "-o", "work", "."], ["./work"]),

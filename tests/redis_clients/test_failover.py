@@ -120,4 +120,4 @@ def test_redis_cli_keeps_working_after_a_leader_failure(survivors, kill_leader):
     assert ["2"] == cli("INCR", "visits")
     assert ["halo dunia"] == cli("-3", "GET", "greeting")
     assert ["page:1"] == cli("--scan", "--pattern", "page:*")
-    assert "HyperLogLogs are not supported" in " ".join(cli("PFADD", "seen", "1"))
+    assert "The JSON module is not supported" in " ".join(cli("JSON.GET", "seen"))
