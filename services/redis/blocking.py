@@ -95,16 +95,23 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
         return NO_ARRAY if reply is None else reply
 
     # A long command may delay the attempt. The client must then be a waiter, so that its disconnect is noticed.
-    is_quick = session.call.node().machine.inner.large is None
-    if is_quick and waiters.has_spare(wait.demands) and (reply := await attempt()) is not NO_ARRAY:
+    is_quick, demands = session.call.node().machine.inner.large is None, wait.demands
+    is_tried = (wait.tries_first or waiters.has_spare(demands)) if is_quick else waiters.would_fail(demands)
+    if is_tried and (reply := await attempt()) is not NO_ARRAY:
         return reply
-    waiter = session.waiter = waiters.join(wait.demands)
+    waiter = session.waiter = waiters.join(demands)
     try:
         session.connection.on_blocked()
         while True:
             has_time = await waiters.sleep(waiter, deadline)
-            # Try even after the timeout. An element may exist that this node has not applied from the log yet.
-            reply = await attempt(expects_nothing=not has_time)
+            try:
+                # Try even after the timeout. An element may exist that this node has not applied from the log yet.
+                reply = await attempt(expects_nothing=not has_time)
+            except RedisError as error:
+                # As in Redis, a key that gets another type during the wait does not end it.
+                if not str(error).startswith("WRONGTYPE") or waiters.has_supply(demands):
+                    raise
+                reply = NO_ARRAY
             if reply is NO_ARRAY and waiter.error is not None:
                 raise waiter.error
             if reply is not NO_ARRAY or not has_time:

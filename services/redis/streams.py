@@ -13,11 +13,14 @@ from mufakat_server.services.cache.layouts import (
     ENTRY,
     GROUP,
     ID_BYTES,
+    NEVER_ACTIVE,
     OWNED,
     PENDING,
     STREAM,
     STREAM_STATE,
     id_text,
+    pack_consumer,
+    unpack_consumer,
     unpack_fields,
 )
 from mufakat_server.services.cache.replicated.collection import Collection
@@ -32,6 +35,8 @@ ID_MAX = (1 << 128) - 1
 NAME_BYTES_MIN = 256
 #: The approximate size of the two elements of a pending entry, without the names.
 PENDING_BYTES = 64
+#: A command that delivers nothing updates its consumer's time only this often, because each update is replicated.
+SEEN_INTERVAL_MS = 1000
 
 _unpack = known_unpacker(list[Any])
 
@@ -115,6 +120,12 @@ def count_unread(group: bytes, value: Collection | None) -> int | None:
     return None if packed is None else count_after(int.from_bytes(_unpack(packed)[0]), value)
 
 
+def has_consumer(value: bytes | Collection | None, group: bytes, consumer: bytes) -> bool:
+    if not isinstance(value, Collection) or value.kind != STREAM:
+        return False
+    return value.find(CONSUMER + _named(group) + consumer)[1] is not None
+
+
 class Stream(Container):
     """A stream. Its `State` is the last element, so one splice can both append an entry and replace the state."""
 
@@ -157,6 +168,12 @@ class Stream(Container):
     def first_id(self) -> int:
         start, stop = self.positions()
         return self.ids(start, start + 1)[0] if start < stop else 0
+
+    @property
+    def last_entry_id(self) -> int:
+        """Unlike `state.last_id`, this is never the id of a deleted entry. It is 0 if there is no entry."""
+        start, stop = self.positions()
+        return self.ids(stop - 1, stop)[0] if start < stop else 0
 
     def entries(self, start: int, stop: int) -> dict[int, list[Any]]:
         """Returns `{id: [id as text, fields]}` for the entries in this index range."""
@@ -270,19 +287,23 @@ class Group:
         read = self.read if is_known else self.stream.numbering()(self.last_id)
         return 0 if not added else None if read is None else added - read
 
-    def consumers(self) -> dict[bytes, int]:
-        """Returns the time of each consumer's last command."""
+    def consumers(self) -> dict[bytes, tuple[int, int]]:
+        """Returns the times of each consumer's last command and last delivery."""
         prefix = CONSUMER + self._named
         keys, values = self.stream.read(*self.stream.with_prefix(prefix))
         pairs = zip(paced_strings(self.stream.staged, keys), values, strict=True)
-        return {key[len(prefix) :]: _unpack(packed)[0] for key, packed in pairs}
+        return {key[len(prefix) :]: unpack_consumer(packed) for key, packed in pairs}
 
-    def has(self, consumer: bytes) -> bool:
-        return self.stream.find(CONSUMER + self._named + consumer)[1] is not None
-
-    def touch(self, consumer: bytes) -> None:
-        """Creates the consumer, or updates the time of its last command."""
-        self.stream.put_named(CONSUMER + self._named, consumer, pack_known((self.stream.staged.wall_ms,)))
+    def touch(self, consumer: bytes, *, delivers: bool = False, is_active: bool = False) -> None:
+        """Creates the consumer, or updates the time of its last command. `delivers` means that the command gives
+        it entries, and `is_active` that these become pending."""
+        staged, prefix = self.stream.staged, CONSUMER + self._named
+        active_ms = staged.wall_ms if is_active else NEVER_ACTIVE
+        if not is_active and (packed := self.stream.find(prefix + consumer)[1]) is not None:
+            seen_ms, active_ms = unpack_consumer(packed)
+            if not delivers and 0 <= staged.wall_ms - seen_ms < SEEN_INTERVAL_MS:
+                return
+        self.stream.put_named(prefix, consumer, pack_consumer(staged.wall_ms, active_ms, staged.log_version))
 
     def forget(self, consumer: bytes) -> int:
         """Removes a consumer and its pending entries. Returns the number of these entries."""

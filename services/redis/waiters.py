@@ -55,6 +55,8 @@ class Wait(NamedTuple):
     arguments: list[bytes]
     timeout_ms: int
     demands: list[Demand]
+    #: True if the command has an effect even if it finds nothing to take.
+    tries_first: bool = False
 
 
 class Waiter:
@@ -114,13 +116,21 @@ class Waiters:
     def has_spare(self, demands: Iterable[Demand]) -> bool:
         """Returns True if one of the keys has more elements than blocked clients, so a new client need not queue."""
         for demand in demands:
-            supply, older = self._supply(demand), 0
+            supply, older = self._supply(demand, is_new=True), 0
             if supply and demand.group is not None:
                 queue = self._queues.get(demand.name, {}).get((demand.kind, demand.group))
                 older = len(queue.waiters if queue else ()) + len(self._arrivals_elsewhere(demand))
             if supply > older:
                 return True
         return False
+
+    def would_fail(self, demands: Iterable[Demand]) -> bool:
+        """Returns True if a new client gets an error because of one of its keys."""
+        return any(self._supply(demand, is_new=True) == inf for demand in demands)
+
+    def has_supply(self, demands: Iterable[Demand]) -> bool:
+        """Returns True if one of the keys gives a blocked client a reason to stop waiting."""
+        return any(map(self._supply, demands))
 
     def join(self, demands: Iterable[Demand]) -> Waiter:
         """Adds a client, which must call `leave` later. Raises `RedisError` if there is no memory for it."""
@@ -176,13 +186,16 @@ class Waiters:
         while self._unsubscribe and not self._all:
             self._unsubscribe.pop()()
 
-    def _supply(self, demand: Demand) -> float:
-        """Returns how many clients the key can serve. Returns infinity if the command would fail for them all."""
+    def _supply(self, demand: Demand, *, is_new: bool = False) -> float:
+        """Returns how many clients the key can serve. Returns infinity if the command would fail for them all. A key
+        of another type fails a new client. For a blocked client, it is like a missing key."""
         line = self._node.machine.inner.line(demand.name)
         is_live = line is not None and self._node.machine.inner.is_live(line, self._node.cluster_time_ms())
         value = line.value if is_live else None
         if value is not None and (isinstance(value, bytes) or value.kind != demand.kind):
-            return inf
+            if is_new:
+                return inf
+            value = None
         supply = demand.supply(value)
         return inf if supply is None else supply
 

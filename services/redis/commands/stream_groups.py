@@ -17,6 +17,7 @@ from mufakat_server.services.redis.streams import (
     State,
     Stream,
     entry_of,
+    has_consumer,
     id_of,
     interval_of,
     listed,
@@ -80,7 +81,7 @@ def xgroup(staged: StagedChanges, arguments: Arguments) -> Any:
     if group is not None and subcommand == b"DELCONSUMER":
         return group.forget(arguments[4])
     if group is not None and subcommand == b"CREATECONSUMER":
-        if is_new := not group.has(arguments[4]):
+        if is_new := not has_consumer(stream.value, name, arguments[4]):
             group.touch(arguments[4])
         return int(is_new)
     last_id = stream.state.last_id if arguments[4] == b"$" else id_of(arguments[4], is_bound=subcommand == b"SETID")
@@ -150,7 +151,7 @@ class _Claim:
         """Stores the changes, and returns the claimed entries. `before` has the current records."""
         if self._claimed:
             self._staged.intent.drains = True
-            self._group.touch(self._consumer)
+        self._group.touch(self._consumer, is_active=bool(self._claimed))
         self._group.assign(self.changes, before)
         return self._claimed
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from mufakat_server.services.cache.layouts import id_text
+from mufakat_server.services.cache.layouts import NEVER_ACTIVE, id_text
 from mufakat_server.services.redis.commands.stream_groups import no_group
 from mufakat_server.services.redis.errors import misused_subcommand
 from mufakat_server.services.redis.numbers import integer
@@ -34,8 +34,13 @@ def xinfo(staged: StagedChanges, arguments: Arguments) -> Any:
     if group is None:
         raise no_group(*arguments[2:])
     return [
-        {b"name": name, b"pending": group.count(name), b"idle": max(0, staged.wall_ms - seen_ms)}
-        for name, seen_ms in group.consumers().items()
+        {
+            b"name": name,
+            b"pending": group.count(name),
+            b"idle": max(0, staged.wall_ms - seen_ms),
+            b"inactive": NEVER_ACTIVE if active_ms == NEVER_ACTIVE else max(0, staged.wall_ms - active_ms),
+        }
+        for name, (seen_ms, active_ms) in group.consumers().items()
     ]
 
 
@@ -75,10 +80,11 @@ def _group(group: Group, count: int) -> dict[bytes, Any]:
         {
             b"name": name,
             b"seen-time": seen_ms,
+            b"active-time": active_ms,
             b"pel-count": group.count(name),
             b"pending": [[text, each.delivered_ms, each.deliveries] for text, each in pending(name)],
         }
-        for name, seen_ms in group.consumers().items()
+        for name, (seen_ms, active_ms) in group.consumers().items()
     ]
     return {
         b"name": group.name,

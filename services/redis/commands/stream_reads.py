@@ -24,6 +24,7 @@ from mufakat_server.services.redis.streams import (
     count_after,
     count_unread,
     entry_of,
+    has_consumer,
     id_of,
 )
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
@@ -64,7 +65,8 @@ def _options(arguments: Arguments) -> _Options:
             raise syntax_error()
         elif left % 2:
             raise RedisError(
-                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+                f"ERR Unbalanced '{name.decode().lower()}' list of streams: for each stream key an ID or "
+                f"'{'$' if name == b'XREAD' else '>'}' must be specified."
             )
         else:
             given.keys, given.ids = arguments[at + 1 : -left // 2], arguments[-left // 2 :]
@@ -79,6 +81,9 @@ def _after(staged: StagedChanges, key: bytes, word: bytes) -> int:
         raise RedisError(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
         )
+    if word == b"+":
+        # Any entry will do, as long as it is the last one.
+        return 0
     return Stream(staged, key).state.last_id if word == b"$" else id_of(word)
 
 
@@ -89,7 +94,10 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
     names = [staged.name(key) for key in given.keys]
     if given.group is not None:
         supply = partial(count_unread, given.group)
-        return Wait(arguments, given.timeout_ms, [Demand(name, STREAM, given.group, supply) for name in names])
+        # The first attempt creates the consumer, which others must see while it waits.
+        is_new = not all(has_consumer(staged.stored(key), given.group, given.consumer) for key in given.keys)
+        demands = [Demand(name, STREAM, given.group, supply) for name in names]
+        return Wait(arguments, given.timeout_ms, demands, tries_first=is_new)
     if b"$" in given.ids:
         staged.replica()
     # A blocked command runs again when it is woken. Resolve `$` to an id now, or that run would skip the new entries.
@@ -97,7 +105,8 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
     # If a key is given twice, wait for entries after the lower of its two ids.
     lowest = dict(sorted(zip(names, numbers, strict=True), reverse=True))
     demands = [Demand(name, STREAM, None, partial(count_after, number)) for name, number in lowest.items()]
-    return Wait([*arguments[: -len(numbers)], *map(id_text, numbers)], given.timeout_ms, demands)
+    ids = [word if word == b"+" else id_text(number) for word, number in zip(given.ids, numbers, strict=True)]
+    return Wait([*arguments[: -len(ids)], *ids], given.timeout_ms, demands)
 
 
 @blocks(_wait, "xread")
@@ -105,7 +114,9 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
 def xread(staged: StagedChanges, arguments: Arguments) -> Any:
     given, found, room = _options(arguments), ByStream(), ReplyRoom(staged)
     for key, word in zip(given.keys, given.ids, strict=True):
-        if entries := Stream(staged, key).entries_after(_after(staged, key, word), given.count, room):
+        stream = Stream(staged, key)
+        after = stream.last_entry_id - 1 if word == b"+" else _after(staged, key, word)
+        if entries := stream.entries_after(after, given.count, room):
             found.append((key, [*entries.values()]))
     return found or NO_ARRAY
 
@@ -122,11 +133,11 @@ def xreadgroup(staged: StagedChanges, arguments: Arguments) -> Any:
                 f"NOGROUP No such key '{text_of(key)}' or consumer group '{text_of(given.group)}' in XREADGROUP with "
                 "GROUP option"
             )
-        if word == b"$":
+        if word in (b"$", b"+"):
             raise RedisError(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this "
-                "consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return "
-                "an empty result set."
+                f"ERR The {word.decode()} ID is meaningless in the context of XREADGROUP: you want to read the "
+                "history of this consumer by specifying a proper ID, or use the > ID to get new messages. The "
+                f"{word.decode()} ID would just return an empty result set."
             )
         if word != b">":
             found.append((key, _deliver_again(group, given, id_of(word), room)))
@@ -140,9 +151,9 @@ def _deliver(group: Group, given: _Options, room: ReplyRoom) -> list[Any]:
     pending_bytes = group.pending_bytes(given.consumer)
     count = min(given.count, max(1, room_for_deliveries(staged.context) // pending_bytes))
     entries = group.stream.entries_after(group.last_id, count, room, pending_bytes)
+    group.touch(given.consumer, delivers=bool(entries), is_active=bool(entries) and given.acknowledges)
     if entries:
         staged.intent.drains = True
-        group.touch(given.consumer)
         group.advance(paced(staged, entries))
         if given.acknowledges:
             before = dict(group.pending(next(iter(entries)), group.last_id))
@@ -165,7 +176,7 @@ def _deliver_again(group: Group, given: _Options, after: int, room: ReplyRoom) -
         entries.append(entry)
         if packed is not None:
             again[number] = Pending(given.consumer, staged.wall_ms, each.deliveries + 1)
-    group.touch(given.consumer)
+    group.touch(given.consumer, delivers=bool(entries))
     # The consumer stays the same, so the new records can stand for the old ones.
     group.assign(again, again)
     return entries

@@ -104,6 +104,44 @@ async def test_each_group_gets_an_entry_once_and_each_reader_gets_it(redis, clie
     assert (await second.heard()).startswith("NOGROUP")
 
 
+@pytest.mark.parametrize(
+    ("words", "write", "expected"),
+    [
+        ("BLPOP k 0", "RPUSH k a", [b"k", b"a"]),
+        ("BZPOPMIN k 0", "ZADD k 1 a", [b"k", b"a", b"1"]),
+        ("XREAD BLOCK 0 STREAMS k $", "XADD k 1 a 1", [[b"k", [[b"1-0", [b"a", b"1"]]]]]),
+        ("XREAD BLOCK 0 STREAMS k +", "XADD k 1 a 1", [[b"k", [[b"1-0", [b"a", b"1"]]]]]),
+    ],
+)
+async def test_another_type_fails_only_a_client_that_is_not_blocked_yet(redis, client, other, words, write, expected):
+    blocked = await block(redis, "node2", *words.split())
+
+    await client("SET", "k", "text")
+    assert (await other(*words.split())).startswith("WRONGTYPE")
+    await client.together(("DEL", "k"), write.split())
+
+    assert expected == await blocked.heard()
+
+
+async def test_a_wait_times_out_without_an_error_if_its_key_has_become_a_string(redis, client):
+    blocked = await block(redis, "node2", "BLPOP", "k", 0.5)
+
+    await client("SET", "k", "text")
+
+    assert await blocked.heard() is None
+
+
+async def test_another_type_ends_the_wait_of_a_consumer_and_of_a_move_to_it(redis, client):
+    await client("XGROUP", "CREATE", "k", "g", "$", "MKSTREAM")
+    consumer = await block(redis, "node2", "XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", "k", ">")
+    mover = await block(redis, "node2", "BRPOPLPUSH", "jobs", "k", 0)
+    assert (await client("XINFO", "CONSUMERS", "k", "g"))[0][:2] == [b"name", b"c"]
+
+    await client.together(("SET", "k", "text"), ("RPUSH", "jobs", "a"))
+
+    assert [(await each.heard()).split()[0] for each in (consumer, mover)] == ["WRONGTYPE"] * 2
+
+
 async def test_a_blocked_client_costs_no_log_entries_while_other_groups_work(redis, client):
     await client.together(("XADD", "s", "1-0", "a", 1), ("XGROUP", "CREATE", "s", "idle", "$"))
     await block(redis, "node2", "XREADGROUP", "GROUP", "idle", "c", "BLOCK", 0, "STREAMS", "s", ">")

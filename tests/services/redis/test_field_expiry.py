@@ -1,6 +1,5 @@
 """Tests the expiry of hash fields. The expected replies are those of Redis 7.4."""
 
-from dataclasses import replace
 from random import Random
 from zlib import crc32
 
@@ -10,19 +9,10 @@ from mufakat_server.services.cache.replicated.commands import SetClocks
 from mufakat_server.services.redis import due_fields
 from tests.helpers import eventually
 from tests.services.redis.tools import redis_cluster
+from tests.services.redis.wall_clock import NOW_MS, Clock
 
-NOW_MS = 1_800_000_000_000
 #: Its checksum is the highest one, which a timed hash needs for its index.
 LAST = b"\xff\xff\xff\xff"
-
-
-class Clock:
-    """The wall clock of some nodes."""
-
-    def __init__(self, *hosts):
-        self.now_ms = NOW_MS
-        for host in hosts:
-            host.environment = replace(host.environment, wall_us=lambda: 1000 * self.now_ms)
 
 
 @pytest.fixture

@@ -20,8 +20,19 @@ async def redis():
         yield redis
 
 
+def with_active_times(reply):
+    """Adds the field that `XINFO STREAM FULL` has gained. A recorded consumer has one time for both fields."""
+    if not isinstance(reply, list):
+        return reply
+    if reply[2:3] == [b"seen-time"]:
+        return [*reply[:4], b"active-time", *reply[3:]]
+    return [*map(with_active_times, reply)]
+
+
 async def check_replies(redis):
-    assert await run_all(redis, [command for command, _ in RECORDED.replies]) == RECORDED.replies
+    # The recorded scan raised its `COUNT` to 128.
+    expected = [(text.replace("COUNT 3", "COUNT 128"), with_active_times(reply)) for text, reply in RECORDED.replies]
+    assert await run_all(redis, [command for command, _ in expected]) == expected
 
 
 async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis, other):
