@@ -280,6 +280,8 @@ class StagedChanges(Savepoints):
             splices = removal_of(value, due)
             self.spend(FIELD_STEPS * len(splices) // 2)
             value = self.splice(key, value, splices)
+        if self.key_events and value is not before:
+            self.on_fields_expired(self, self.name(key))
         return value if value.count else None
 
     def exists(self, key: bytes) -> bool:
