@@ -49,6 +49,8 @@ SMALL_HASH, HASH, TIMED_HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
 _TYPES = {SMALL_HASH: "hash", TIMED_HASH: "hash", BITMAP: "string"}
 #: The log version from which a timed hash, and the time of a consumer's last delivery, may be stored.
 TIMES_SINCE = 9
+#: A hash within both limits keeps its fields in insertion order. Programs rely on this order in small Redis hashes.
+SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 
 CHECKSUM_BYTES, SCORE_BYTES, ID_BYTES, BITMAP_PAGE_BYTES = 4, 8, 16, 256
 BY_MEMBER, BY_SCORE = b"m", b"s"

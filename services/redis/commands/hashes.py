@@ -8,6 +8,8 @@ from mufakat_server.services.cache.layouts import (
     CHECKSUM_BYTES,
     FIELDS_END,
     HASH,
+    SMALL_BYTES_MAX,
+    SMALL_COUNT_MAX,
     SMALL_HASH,
     TIMED_HASH,
     expiry_elements,
@@ -34,9 +36,6 @@ from mufakat_server.services.redis.replies import OK, Pairs, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
 from mufakat_server.services.redis.values import whole_number
-
-#: A hash within both limits keeps its fields in insertion order. Programs rely on this order in small Redis hashes.
-SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 
 
 class Hash(Container):

@@ -18,8 +18,6 @@ from mufakat_server.services.redis.values import from_json, to_json
 #: The longest header of a string or array in msgpack, and its longest integer.
 _HEADER_BYTES, _INTEGER_BYTES = 5, 9
 _NAME_LENGTH_BYTES = 4
-#: The limits of a small hash, as in `services.redis.commands.hashes`.
-SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 #: Upper bounds for what the elements of a stream count, without their names and fields.
 _RECORD_BYTES = ELEMENT_OVERHEAD_BYTES + 2 + 2 * (ID_BYTES + 2) + _INTEGER_BYTES
 _ENTRY_BYTES = ELEMENT_OVERHEAD_BYTES + 1 + ID_BYTES + _HEADER_BYTES
@@ -115,9 +113,9 @@ def elements_of(
 
 def _is_small(value: Hash) -> bool:
     fields = value.fields
-    if value.deadlines_ms or len(fields) > SMALL_COUNT_MAX:
+    if value.deadlines_ms or len(fields) > layouts.SMALL_COUNT_MAX:
         return False
-    return sum(map(len, chain(fields, fields.values()))) <= SMALL_BYTES_MAX
+    return sum(map(len, chain(fields, fields.values()))) <= layouts.SMALL_BYTES_MAX
 
 
 def _named(name: bytes) -> bytes:
