@@ -186,7 +186,7 @@ FAMILIES = {
         LRANGE|LRANGE|LTRIM list index index
         LSET list place member
         LINSERT list BEFORE|AFTER member member
-        LREM list index member
+        LREM list place member
         LPOS list member [RANK,rank] [COUNT,count] [MAXLEN,count]
         RPOPLPUSH,list,list|BRPOPLPUSH,list,list,timeout
         LMOVE list list LEFT|RIGHT LEFT|RIGHT

@@ -226,6 +226,9 @@ class Comparison:
         if isinstance(words, Damaged) and words[0] == b"BITCOUNT" and theirs == 0 and isinstance(ours, Refused):
             # Redis does not check the unit if the range is empty.
             return
+        if isinstance(words, Damaged) and words[0] in (b"BITCOUNT", b"BITPOS") and str(theirs).startswith("ERR"):
+            # Redis 7.4 checks the range before the key. The cluster and Redis 7.0 check the key first.
+            theirs = ours if self.is_7_4 and (ours in (0, -1) or str(ours).startswith("WRONGTYPE")) else theirs
         if not self.is_7_4:
             ours, theirs = as_in_7_0(words, ours), as_in_7_0(words, theirs)
         is_same = normalized(words, ours, False) == normalized(words, theirs, True)
