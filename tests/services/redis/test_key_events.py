@@ -11,6 +11,7 @@ from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.log import Log
 from tests.services.redis.script_tools import set_limits
+from tests.services.redis.test_field_expiry import Clock, sweep
 from tests.services.redis.tools import redis_cluster
 
 SETTING = "notify-keyspace-events"
@@ -58,6 +59,17 @@ async def events(client, other):
             "xadd a; xgroup-create a; xgroup-createconsumer a; xgroup-createconsumer a; xgroup-delconsumer a; "
             "xgroup-createconsumer a",
         ),
+        (
+            "HSET a f 1 g 1; HEXPIRE a 99 FIELDS 2 f x; HEXPIRE a 99 NX FIELDS 1 f; HPERSIST a FIELDS 1 f; "
+            "HPERSIST a FIELDS 1 f; HEXPIRE a 0 FIELDS 1 f; HEXPIREAT a 1 FIELDS 1 g",
+            "hset a; hexpire a; hpersist a; hdel a; hdel a; del a",
+        ),
+        ("PFADD a; PFADD a 1; PFADD a 1; PFCOUNT a; PFMERGE b a; PFMERGE b a", "pfadd a; pfadd a; pfadd b; pfadd b"),
+        (
+            "GEOADD a 1 1 m; GEOADD a 1 1 m; GEOSEARCHSTORE b a FROMMEMBER m BYRADIUS 1 km; GEORADIUS a 1 1 1 km; "
+            "GEORADIUSBYMEMBER a m 1 km STOREDIST c; GEORADIUS a 50 50 1 km STORE b",
+            "zadd a; geosearchstore b; georadiusstore c; del b",
+        ),
         ("MULTI; SET a x; INCR a; HSET b f v; HDEL b f; EXEC", "set a; hset b; hdel b; del b"),
         ("MULTI; SET a 1; DISCARD; WATCH a; SET a 2; MULTI; SET b 1; EXEC", "set a"),
         ("EVAL redis.call('set','a','x')redis.pcall('incr','a')redis.call('del','a') 0", "set a; del a"),
@@ -81,6 +93,43 @@ async def test_deletions_and_expiries_of_stored_keys_are_announced_once(redis, e
     redis.cluster.log.apply(Delete("c"))
     redis.cluster.log.advance(100)
     assert await events.of("SET d 2") == "del c; expired d; set d"
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("HGET a f; HGET a f; HDEL gone f; DEL gone", "hexpired a; hexpired gone; del gone"),
+        ("HDEL a f; HSETNX gone f 1", "hexpired a; hexpired gone; del gone; hset gone"),
+        ("RENAME a b; DEL gone", "hexpired a; rename_from a; rename_to b; hexpired gone; del gone"),
+        ("EVAL redis.call('hlen','a')redis.call('set','b','1') 0", "hexpired a; set b"),
+        ("MULTI; LPOP a; HDEL a g; EXEC", "hexpired a; hdel a; del a"),
+    ],
+)
+async def test_expired_fields_are_announced_once_by_the_command_that_finds_them(redis, events, commands, expected):
+    clock = Clock(*redis.cluster.hosts.values())
+    await events.of("HSET a f 1 g 1; HSET gone f 1; HEXPIRE a 1 FIELDS 1 f; HEXPIRE gone 1 FIELDS 1 f")
+    clock.now_ms += 1000
+
+    assert await events.of(commands) == expected
+
+
+async def test_expired_fields_of_an_untouched_hash_are_announced(redis, events):
+    clock = Clock(*redis.cluster.hosts.values())
+    await events.of("HSET a f 1; HEXPIRE a 1 FIELDS 1 f")
+    clock.now_ms += 1000
+
+    await sweep(redis)
+
+    assert await events.taken() == ["hexpired a", "del a"]
+
+
+async def test_a_restored_key_is_new_unless_it_has_expired(client, events):
+    await events.of(f"SET a 1; CONFIG SET {SETTING} Egn")
+    dump = await client("DUMP", "a")
+
+    await client.together(("RESTORE", "a", 9000, dump, "REPLACE"), ("RESTORE", "a", 1, dump, "REPLACE", "ABSTTL"))
+
+    assert await events.taken() == ["new a", "restore a", "del a"]
 
 
 async def test_only_the_chosen_classes_are_announced_in_the_chosen_channels(redis, client, events):
