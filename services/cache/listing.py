@@ -30,14 +30,14 @@ PAGE_CHARACTERS_MAX = 1 << 20
 
 
 async def row_of(call: Call, key: str) -> Row | None:
-    machine = await _current(call, [key])
+    machine = await current_machine(call, [key])
     rows = await _with_pending(call.context, _rows(call.context, machine, [key]))
     return rows[0] if rows else None
 
 
 async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
-    machine = await _current(call, None)
+    machine = await current_machine(call, None)
     prefixes = narrowed(stored_prefixes(call.prefixes), query.prefix)
     keys, more = await search(machine.page, prefixes, query.after, query.limit, query.contains, _shown)
     fitting = bisect_right(list(accumulate(map(len, keys))), PAGE_CHARACTERS_MAX)
@@ -46,7 +46,7 @@ async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]
     return await _with_pending(call.context, _rows(call.context, machine, keys)), more
 
 
-async def _current(call: Call, keys: list[str] | None) -> CacheMachine:
+async def current_machine(call: Call, keys: list[str] | None) -> CacheMachine:
     await call.linearizable()
     await wait_settled(call, keys)
     machine: CacheMachine = call.node().machine.inner

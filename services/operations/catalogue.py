@@ -8,7 +8,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.api.operation import Operations
 from mufakat_server.services.api.table import Table
-from mufakat_server.services.cache import eviction
+from mufakat_server.services.cache import eviction, inspecting
 from mufakat_server.services.cache import operations as cache_operations
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.lock import operations as lock_operations
@@ -82,6 +82,7 @@ OPERATIONS = Table(
         *connection_operations,
         *(each for service in SERVICES.values() for each in service.operations),
         *eviction.operations,
+        *inspecting.operations,
         *item_history_operations,
     ]
 )

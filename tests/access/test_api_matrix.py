@@ -91,6 +91,8 @@ REQUESTS = {
     "cache.elements": ("reader", {"key": "@key"}),
     "cache.line": ("reader", {"key": "@key"}),
     "cache.lines": ("reader", {}),
+    "cache.largest": ("reader", {}),
+    "cache.slowlog": ("reader", {}),
     "cache.watch": ("reader", {"key": "@key"}, {"prefix": "@"}),
     "lock.history": ("reader", {"key": "@lock"}, {"name": "@lock"}),
     "queue.history": ("reader", {"queue": "@q"}),

@@ -1,14 +1,16 @@
-// The cache view: a live table of each key's MESI state on each node.
+// The cache view: a live table of each key's MESI state on each node, the largest keys, and the slow log.
 
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Details } from "./details.js";
 import { FIRST_PAGE } from "./elements.js";
 import { bytes, count } from "./format.js";
 import { useHistories } from "./histories.js";
+import { Largest } from "./largest.js";
 import { escapedPrefix, Name } from "./names.js";
 import { Countdown, LastSeen, Pager, Problem, Search, useAnswer } from "./parts.js";
 import { Past } from "./past.js";
 import { change, to, withoutEmpty } from "./route.js";
+import { SlowLog } from "./slowlog.js";
 import { Value } from "./value.js";
 
 const ROWS_MAX = 50;
@@ -21,11 +23,17 @@ const STATES = { M: "modified", E: "exclusive", S: "shared", I: "invalid" };
 const FLASH_MS = 1200;
 /** Interval at which changes are rendered. */
 const SHOW_MS = 150;
+/** Maps the tab name in the URL to [label, component]. */
+const TABS = { "": ["Keys", Grid], largest: ["Largest keys", Largest], slowlog: ["Slow log", SlowLog] };
 
 export function Cache({ site, asked }) {
+  const shown = Object.hasOwn(TABS, asked.tab) ? asked.tab : "";
   return html`
-    <div class="title"><h1>Cache</h1><${HitRate} site=${site} /></div>
-    <${Grid} site=${site} asked=${asked} />
+    <div class="title"><h1>Cache</h1>
+      <nav class="tabs" aria-label="Cache sections">${Object.entries(TABS).map(([tab, [label]]) => html`
+        <a href=${to("cache", { tab })} aria-current=${tab === shown ? "page" : null}>${label}</a>`)}</nav>
+      <${HitRate} site=${site} /></div>
+    <${TABS[shown][1]} site=${site} asked=${asked} />
     ${asked.key ? html`<${Value} key=${asked.key} site=${site} asked=${asked} />`
       : asked.history ? html`<${PrefixHistory} key=${asked.history} site=${site} pattern=${asked.history} />` : null}`;
 }

@@ -3,8 +3,7 @@
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { count, duration, plural, rate } from "./format.js";
 import { Name } from "./names.js";
-import { Done, Problem, Question, Search, useAnswers } from "./parts.js";
-import { explain } from "./problems.js";
+import { Done, Missing, Question, Search, useAnswers } from "./parts.js";
 import { change, withoutEmpty } from "./route.js";
 
 const ROWS_MAX = 50;
@@ -40,7 +39,7 @@ export function Connections({ site, asked }) {
           count(fetched.filter(isOfPage).length)})</label>
       ${Object.keys(answers).length ? html`<p>${plural(total, "connection")}</p>` : null}
     </div>
-    <${Missing} nodes=${nodes} problems=${problems} />
+    <${Missing} what="connections" nodes=${nodes} problems=${problems} />
     <${Done} text=${told} />
     ${busiest.length ? html`<${Table} connections=${busiest} onClose=${setChosen} />` : null}
     <p class="note">${total > ROWS_MAX ? `The busiest ${ROWS_MAX} are shown. ` : ""}The rate counts requests, not messages.${
@@ -65,13 +64,6 @@ function isBrowser(name) {
 
 function Client({ name }) {
   return isBrowser(name) ? html`<span title=${name}>web browser</span>` : html`<${Name} of=${name} />`;
-}
-
-/** Names the nodes whose connections are missing in the table, once for each cause. */
-function Missing({ nodes, problems }) {
-  const causeOf = ({ id, isGone }) => (isGone ? "The page is not connected." : problems[id] ? explain(problems[id]) : "");
-  return Object.entries(Object.groupBy(nodes, causeOf)).filter(([cause]) => cause).map(([cause, those]) => html`
-    <${Problem} key=${cause} error=${new Error(`The connections of ${those.map(({ id }) => id).join(", ")} are not shown. ${cause}`)} />`);
 }
 
 function Table({ connections, onClose }) {

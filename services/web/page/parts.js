@@ -94,6 +94,13 @@ export function useAnswers(site, nodes, operation, body, every = 5000) {
   return { answers: all("answer"), problems: all("problem"), again: () => setRound((before) => before + 1) };
 }
 
+/** Names the nodes whose rows are missing in a table of `useAnswers`, once for each cause. */
+export function Missing({ what, nodes, problems }) {
+  const causeOf = ({ id, isGone }) => (isGone ? "The page is not connected." : problems[id] ? explain(problems[id]) : "");
+  return Object.entries(Object.groupBy(nodes, causeOf)).filter(([cause]) => cause).map(([cause, those]) => html`
+    <${Problem} key=${cause} error=${new Error(`The ${what} of ${those.map(({ id }) => id).join(", ")} are not shown. ${cause}`)} />`);
+}
+
 /** The message about a completed action. */
 export function Done({ text }) {
   return text ? html`<p class="done" role="status"><${Said} text=${text} /></p>` : null;
