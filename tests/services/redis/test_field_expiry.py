@@ -199,6 +199,16 @@ async def test_leader_removes_untouched_fields_of_copied_and_moved_hashes(redis,
     assert shown["val"] == {"$type": "hash", "length": 1, "items": {"stays": "1"}}
 
 
+async def test_leader_removes_the_fields_of_a_restored_hash(redis, client, clock):
+    await client.together(("HSET", "a", "f", 1), ("HEXPIRE", "a", 1, "FIELDS", 1, "f"))
+    assert await client("RESTORE", "h", 0, await client("DUMP", "a")) == "OK"
+    clock.now_ms += 1000
+
+    await sweep(redis)
+
+    assert redis.cluster.machine.statistics().lines == 0
+
+
 async def test_leader_writes_nothing_while_no_field_is_due(redis, client, clock):
     await client.together(("HSET", "h", "a", 1), ("HEXPIRE", "h", 1, "FIELDS", 1, "a"))
     clock.now_ms += 999
