@@ -269,7 +269,7 @@ FAMILIES = {
         XREADGROUP GROUP group consumer [COUNT,count] [BLOCK,2] [NOACK] STREAMS stream,>|stream,stream,>,>
         XREADGROUP GROUP group consumer [COUNT,count] STREAMS stream,0|stream,recent_id|stream,stream,0,>|stream,$
         7.4 XREADGROUP GROUP group consumer STREAMS stream +
-        7.4 DUMP stream
+        DUMP stream
         XACK stream group id... id...
         XPENDING stream group
         XPENDING stream group [IDLE,idle] start end count [consumer]

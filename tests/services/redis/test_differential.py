@@ -38,6 +38,8 @@ DRAWS = {
     b"SPOP": "SMEMBERS {}", b"SRANDMEMBER": "SMEMBERS {}", b"HRANDFIELD": "HGETALL {}",
     b"ZRANDMEMBER": "ZRANGE {} 0 -1 WITHSCORES", b"RANDOMKEY": "KEYS *",
 }  # fmt: skip
+#: The first byte of a payload that Redis 7.0 cannot read.
+STREAM_WITH_ACTIVE_TIMES = 21
 FIELD_TIMES = {b"HTTL": 1000, b"HPTTL": 1, b"HEXPIRETIME": 1000, b"HPEXPIRETIME": 1}
 #: The commands that no template generates, by the reason.
 NOT_GENERATED = {
@@ -126,15 +128,16 @@ def loosen_stream_info(reply):
 
 
 def without_news(reply):
-    """Removes from a reply of XINFO what has changed since Redis 7.0: the active time of a consumer, and the
-    consumers that have not received anything."""
+    """Removes from a reply of XINFO what has changed since Redis 7.0: the active time of a consumer, the
+    consumers without pending entries, and the lag, which 7.0 miscounts after a trim."""
     if isinstance(reply, dict):
         return dict(pairs(without_news([each for pair in reply.items() for each in pair])))
     if not isinstance(reply, list):
         return reply
     kept = []
     for each in reply:
-        if kept[-1:] in ([b"inactive"], [b"active-time"]) or (kept[-1:] == [b"consumers"] and isinstance(each, int)):
+        is_count = kept[-1:] == [b"consumers"] and isinstance(each, int)
+        if is_count or kept[-1:] in ([b"inactive"], [b"active-time"], [b"lag"], [b"entries-read"]):
             kept.pop()
         elif not is_idle_consumer(each):
             kept.append(without_news(each))
@@ -309,6 +312,8 @@ class Comparison:
         (ours,), (theirs,) = await send(self.ours, way, [words]), await send(self.theirs, way, [words])
         if not (isinstance(ours, bytes) and isinstance(theirs, bytes)):
             return self.check(way, words, ours, theirs)
+        if ours[0] == STREAM_WITH_ACTIVE_TIMES and not self.is_7_4:
+            return
         self.history.append((way, words))
         for client, payload in ((self.ours, theirs), (self.theirs, ours)):
             assert await client("RESTORE", "dumped", 0, payload) == "OK", (words, payload)
