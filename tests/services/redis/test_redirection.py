@@ -142,6 +142,19 @@ async def test_a_new_target_clears_its_cache_after_the_old_one_has_closed(redis,
     assert message(b"b") == await successor.heard()
 
 
+async def test_redirected_tracking_continues_after_hello_2(client, other, target):
+    await redirect(client, target, "BCAST")
+    await client("HELLO", 2)
+
+    await other("SET", "a", 1)
+
+    assert message(b"a") == await target.heard()
+
+
+async def test_the_id_of_a_client_of_another_node_names_no_target(client, other):
+    assert NO_TARGET == await client("CLIENT", "TRACKING", "ON", "REDIRECT", await other("CLIENT", "ID"))
+
+
 async def test_redirect_needs_one_existing_client(client, target):
     on = "CLIENT", "TRACKING", "ON", "REDIRECT"
 
