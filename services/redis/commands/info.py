@@ -13,7 +13,7 @@ from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.redis.commands.discovery import replication_of
-from mufakat_server.services.redis.commands.keyspace import count_keys
+from mufakat_server.services.redis.commands.keyspace import NameRanges, count_keys, ranges_of, scan_page
 from mufakat_server.services.redis.errors import help_of
 from mufakat_server.services.redis.numbers import integer, options
 from mufakat_server.services.redis.replies import REDIS_VERSION
@@ -26,6 +26,8 @@ from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.version import VERSION
 
 Fields = dict[str, Any]
+
+SAMPLED_KEYS_MAX = 1_000
 
 _MEMORY = {b"HELP": 2, b"STATS": 2, b"USAGE": -3}
 _COUNTERS = (
@@ -130,12 +132,23 @@ def _errorstats(session: Session) -> Fields:
 
 def _keyspace(session: Session) -> Fields:
     store, call, fields = _store(session), session.call, {}
+    now_ms = call.node().cluster_time_ms()
     for database in range(DATABASES):
         if keys := count_keys(store, database, call.key_prefixes):
-            # The expiries are not counted by prefix, and those of other prefixes are not for this client.
-            expiring = ",expires={},avg_ttl={}".format(*store.expiring(database, call.node().cluster_time_ms()))
-            fields[f"db{database}"] = f"keys={keys}{'' if call.is_limited else expiring}"
+            if call.is_limited:
+                expires, mean_ms = _sampled_expiries(store, ranges_of(database, call.key_prefixes), keys, now_ms)
+            else:
+                expires, mean_ms = store.expiring(database, now_ms)
+            fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={mean_ms}"
     return fields
+
+
+def _sampled_expiries(store: LineStore, ranges: NameRanges, keys: int, now_ms: int) -> tuple[int, int]:
+    """Works like `LineStore.expiring`, which has no counts by prefix. Estimates above `SAMPLED_KEYS_MAX` keys."""
+    _, names = scan_page(store, ranges, 0, SAMPLED_KEYS_MAX)
+    lines = (line for name in names if (line := store.line_at(name)) is not None)
+    ttls_ms = [max(0, end_ms - now_ms) for line in lines if (end_ms := store.deadline_of(line)) is not None]
+    return (round(keys * len(ttls_ms) / len(names)), sum(ttls_ms) // len(ttls_ms)) if ttls_ms else (0, 0)
 
 
 _SECTIONS: dict[str, Callable[[Session], Fields]] = {

@@ -112,10 +112,14 @@ async def test_memory_stats_agree_with_the_usage_of_the_keys(client):
 
 async def test_a_token_with_prefixes_learns_nothing_about_other_keys(redis):
     require_tokens(redis)
-    await (await connect_as(redis, CLIENT))("mset", "own:1", 1, "foreign", 1)
+    client = await connect_as(redis, CLIENT)
+    await client.together(("mset", "own:1", 1, "own:2", 1), ("set", "foreign", 1, "ex", 9_000_000))
     limited = await connect_as(redis, LIMITED)
 
-    assert await info(limited, "keyspace") == {"db0": "keys=1"}
+    assert await info(limited, "keyspace") == {"db0": "keys=2,expires=0,avg_ttl=0"}
+    await client("expire", "own:1", 1_000)
+    counts, mean_ms = (await info(limited, "keyspace"))["db0"].split(",avg_ttl=")
+    assert (counts, 900_000 < int(mean_ms) <= 1_000_000) == ("keys=2,expires=1", True)
     assert (await limited("memory", "stats")).startswith("NOPERM")
     assert b"keys.count" in await (await connect_as(redis, READER))("memory", "stats")
 
