@@ -281,10 +281,13 @@ def _shown(number: int, units: dict[str, int]) -> str:
 #: Marker text -> function that generates the table. The tables of operations are handled separately.
 #: The heading for the Redis commands of each module, by the start of the module's name.
 _REDIS_FAMILIES = {
-    "Strings": ("strings",), "Bitmaps": ("bitmaps",), "Hashes": ("hashes",), "Lists": ("lists",), "Sets": ("sets",),
-    "Sorted sets": ("sorted",), "Streams": ("stream",), "Keys": ("key", "sorting"), "Publish/subscribe": ("pubsub",),
+    "Strings": ("strings", "subsequences"), "Bitmaps": ("bitmaps",), "Hashes": ("hash",), "Lists": ("lists",),
+    "Sets": ("sets",), "Sorted sets": ("sorted",), "Streams": ("stream",), "HyperLogLogs": ("hyperloglogs",),
+    "Geospatial": ("geospatial",), "Keys": ("key", "sorting", "dumps"), "Publish/subscribe": ("pubsub",),
     "Transactions, scripts": ("transactions", "scripts"),
-    "Connection, server": ("connections", "discovery", "clients", "command_info", "configuration", "info"),
+    "Connection, server": (
+        "connections", "discovery", "client", "command_info", "configuration", "info", "diagnostics",
+    ),
 }  # fmt: skip
 
 

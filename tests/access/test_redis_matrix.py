@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 
 from mufakat_server.services.redis import commands  # noqa: F401 - registers the commands
+from mufakat_server.services.redis.rdb.payloads import encode
 from mufakat_server.services.redis.table import COMMANDS
 from tests.access.tools import ADMIN, OTHER, OWN, USERS, filled, variants
 from tests.services.redis.tools import Refused
@@ -32,7 +33,10 @@ BY_ROLE = {
         zrevrangebyscore @z 9 0; zrangebyscore @z 0 9; zrevrange @z 0 -1; zrange @z 0 -1; sort_ro @l by @w* get @v*;
         xpending @x g; xinfo stream @x; xread streams @x @u 0 0; xread block 1 streams @x 0; xlen @x;
         xrevrange @x + -; xrange @x - +; get @s; mget @s @u; strlen @s; substr @s 0 1; getrange @s 0 1; multi;
-        discard; exec; watch @s @u; unwatch
+        discard; exec; watch @s @u; unwatch; dump @s; slowlog get; acl whoami; waitaof 0 0 0; pfcount @u @v;
+        lcs @s @u; geopos @z 1; geohash @z 1; geodist @z 1 1; geosearch @z frommember 1 byradius 1 m;
+        georadius_ro @z 0 0 1 m; georadiusbymember_ro @z 1 1 m; httl @h fields 1 f; hpttl @h fields 1 f;
+        hexpiretime @h fields 1 f; hpexpiretime @h fields 1 f
     """,
     "client": """
         setbit @s 1 1; bitop and @u @s @v; bitfield @s set u8 0 1; hmset @h f 1; hset @h f 1; hsetnx @h f 1;
@@ -51,9 +55,12 @@ BY_ROLE = {
         xreadgroup group g c block 1 streams @x >; xadd @x * f 1; xtrim @x maxlen 0; xdel @x 1-1; xsetid @x 9-9;
         set @s 1; setnx @s 1; psetex @s 900000 1; setex @s 900 1; getset @s 1; getdel @s; getex @s; mset @s 1 @u 2;
         msetnx @u 1 @v 2; append @s 1; setrange @s 0 1; decrby @s 1; incrby @s 1; decr @s; incr @s; incrbyfloat @s 1;
-        flushall; flushdb
+        flushall; flushdb; restore @u 0 PAYLOAD; restore-asking @u 0 PAYLOAD; pfadd @u a; pfmerge @u @v;
+        geoadd @z 0 0 a; geosearchstore @u @z frommember 1 byradius 1 m; georadius @z 0 0 1 m store @u;
+        georadiusbymember @z 1 1 m store @u; hexpire @h 900 fields 1 f; hpexpire @h 900000 fields 1 f;
+        hexpireat @h 1 fields 1 f; hpexpireat @h 1 fields 1 f; hpersist @h fields 1 f
     """,
-    "admin": "swapdb 0 1",
+    "admin": "swapdb 0 1; monitor",
 }
 EXAMPLES = [(role, each.strip()) for role, text in BY_ROLE.items() for each in text.split(";")]
 
@@ -68,7 +75,7 @@ for _, p in ipairs(ARGV) do
 end
 """
 #: These commands change the state of the connection, so the next command needs a new one.
-STATEFUL = ("quit", "reset", "multi", "watch", "subscribe", "psubscribe", "ssubscribe")
+STATEFUL = ("quit", "reset", "multi", "watch", "subscribe", "psubscribe", "ssubscribe", "monitor")
 
 
 async def alone(client, words):
@@ -93,7 +100,7 @@ def test_the_table_has_every_command():
 @pytest.mark.parametrize("role", BY_ROLE)
 async def test_commands_allow_exactly_the_right_tokens(site, role):
     admin = await site.redis(ADMIN)
-    placeholders = {"SCRIPT": READS_KEY, "SHA": await admin("script", "load", READS_KEY)}
+    placeholders = {"SCRIPT": READS_KEY, "SHA": await admin("script", "load", READS_KEY), "PAYLOAD": encode(b"1")}
     clients = {user: await site.redis(user) for user in USERS}
     wrong = {}
 
