@@ -271,9 +271,10 @@ class Group:
 
     def advance(self, numbers: Iterable[int]) -> None:
         """Records the first delivery of these entries."""
-        gaps_end, number_of = self.stream.gaps_end(), None
+        gaps_end, first_id, number_of = self.stream.gaps_end(), self.stream.first_id, None
         for number in numbers:
-            if self.read is not None and number > gaps_end:
+            # The counter misses entries that were trimmed or deleted before their delivery.
+            if self.read is not None and gaps_end < self.last_id >= first_id:
                 self.read += 1
             else:
                 number_of = number_of or self.stream.numbering()
@@ -282,10 +283,12 @@ class Group:
         self.save()
 
     def lag(self) -> int | None:
-        added = self.stream.state.added
-        is_known = self.read is not None and self.last_id > self.stream.gaps_end()
+        added, length, gaps_end = self.stream.state.added, self.stream.length, self.stream.gaps_end()
+        if not length or (gaps_end < 0 and self.last_id < self.stream.first_id):
+            return length
+        is_known = self.read is not None and self.last_id > gaps_end
         read = self.read if is_known else self.stream.numbering()(self.last_id)
-        return 0 if not added else None if read is None else added - read
+        return None if read is None else added - read
 
     def consumers(self) -> dict[bytes, tuple[int, int]]:
         """Returns the times of each consumer's last command and last delivery."""
