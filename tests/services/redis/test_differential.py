@@ -103,7 +103,7 @@ def typed(reply, has_scores=False):
         return [dict, *(typed(each, has_scores) for pair in reply.items() for each in pair)]
     if isinstance(reply, list):
         return [type(reply), *(typed(each, has_scores) for each in reply)]
-    if has_scores and isinstance(reply, bytes) and re.fullmatch(rb"-0|-?[\d.]{16,}(e.\d+)?", reply):
+    if has_scores and isinstance(reply, bytes) and re.fullmatch(rb"-0|-?[\d.]{16,}|-?[\d.]+e[-+]\d+", reply):
         # Redis 7.0 prints 17 digits, and later versions print the shortest text. Only large sorted sets keep -0.
         return repr(float(reply) + 0.0).removesuffix(".0").encode()
     return reply if isinstance(reply, bytes) else (type(reply).__name__, reply)
