@@ -5,9 +5,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from mufakat._arguments import ssl_context_for
+from mufakat_cli import errors
 from mufakat_cli.connection import Cluster
 from mufakat_cli.site import Site
 from mufakat_server.common.parsers import parse_address
@@ -40,9 +42,9 @@ class Target:
         #: The URLs of the cache nodes, and their Redis addresses with the leader first.
         self._urls: list[str] = []
         self._redis_addresses: list[str] = []
+        cluster.finish(self._find_nodes())
         # This request fails early if the token lacks the admin role, or the cache has no leader.
         self.capacity()
-        cluster.finish(self._find_nodes())
 
     async def _find_nodes(self) -> None:
         async with Site(self._cluster.connection_info) as site:
@@ -63,7 +65,7 @@ class Target:
         return [Endpoint(*parse_address(each), tls, credentials) for each in self._redis_addresses]
 
     def capacity(self) -> Capacity:
-        limits = self._cluster.read("admin.limits", group=GROUP)["groups"][GROUP]
+        limits = self._ask("admin.limits", changes=False, group=GROUP)["groups"][GROUP]
         policy = self._cluster.read("cache.eviction")["policy"]
         return Capacity(policy, int(limits["lines_max"]["value"]), int(limits["bytes_max"]["value"]))
 
@@ -74,8 +76,19 @@ class Target:
             ("admin.set_limits", {"group": GROUP, "limits": limits}),
             ("cache.set_eviction", {"policy": capacity.policy}),
         ):
-            if not (response := self._cluster.ask(operation, changes=True, wait=0.0, **fields))["ok"]:
+            if not (response := self._ask(operation, changes=True, **fields))["ok"]:
                 raise ClusterError(response["detail"], response)
+
+    def _ask(self, operation: str, *, changes: bool, **fields: Any) -> dict[str, Any]:
+        """Tries the nodes in turn. The library sends `admin` operations to any node, even one without the cache."""
+        info = self._cluster.connection_info
+        for url in self._urls:
+            with Cluster((url,), info.token, info.ca) as node:
+                try:
+                    return node.ask(operation, changes=changes, **fields)
+                except (errors.BadUsage, errors.NoCluster, errors.UnknownOutcome) as error:
+                    problem = error
+        raise problem
 
     def snapshot(self) -> Snapshot:
         """Returns the keys of the cache at one moment, after every write that was acknowledged before the call."""

@@ -77,6 +77,19 @@ def test_keys_of_all_types_survive_a_leader_kill_and_the_way_back(nodes, source,
         assert digest_of(copy, KEYS) == digest_of(source, KEYS)
 
 
+def test_commands_find_the_cache_in_the_separated_topology(source, tmp_path):
+    source.set("key", "value")
+    with running_cluster(tmp_path / "home", topology="separated") as separated:
+        nodes = Nodes(separated)
+        wait_raised(separated.port("cache1"))
+        imported = nodes.run("import", source.url, "--configure")
+        exported = nodes.run("export", tmp_path / "out.rdb", "--node", f"http://127.0.0.1:{separated.port('queue1')}")
+
+        assert (imported.exit_code, exported.exit_code) == (0, 0), imported.output + exported.output
+        assert nodes.client(node="cache1").info()["maxmemory_policy"] == "noeviction"
+        assert "out.rdb: 1 key" in exported.output
+
+
 @needs_redis_7_4
 def test_expiries_of_hash_fields_move_in_and_out(nodes, tmp_path):
     with redis_in(tmp_path, REDIS_7_4, free_port()) as source:
