@@ -14,8 +14,17 @@ from mufakat_cli.connection import Cluster, with_cluster
 @click.option("--replace", is_flag=True, help="Overwrite keys that have another value in the cluster.")
 @click.option("--skip-unsupported", is_flag=True, help="Go on without the data that cannot be stored.")
 @click.option("--source-ca", metavar="FILE", help="CA certificates for rediss://. Default: those of the system.")
+@click.option("--source-cert", metavar="FILE", help="Client certificate, if the rediss:// server requires one.")
+@click.option("--source-key", metavar="FILE", help="Key of the client certificate, if it is in a separate file.")
 @with_cluster
-def import_command(cluster: Cluster, source: str, source_ca: str | None, **flags: bool) -> None:
+def import_command(
+    cluster: Cluster,
+    source: str,
+    source_ca: str | None,
+    source_cert: str | None,
+    source_key: str | None,
+    **flags: bool,
+) -> None:
     """Copy all keys of a Redis server or an RDB file into the cache.
 
     SOURCE is redis://HOST:PORT, rediss://HOST:PORT or a file. The password of a server comes from the URL or from
@@ -25,10 +34,11 @@ def import_command(cluster: Cluster, source: str, source_ca: str | None, **flags
     To resume an interrupted import, repeat the command.
     """
     from mufakat_server.services.transfer.importing import Options, import_keys
-    from mufakat_server.services.transfer.sources import open_source
+    from mufakat_server.services.transfer.sources import Certificates, open_source
     from mufakat_server.services.transfer.target import Target
 
-    import_keys(open_source(source, source_ca), Target(cluster), Options(**flags))
+    certificates = Certificates(source_ca, source_cert, source_key)
+    import_keys(open_source(source, certificates), Target(cluster), Options(**flags))
 
 
 @click.command("export")

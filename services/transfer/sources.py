@@ -6,12 +6,12 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from mufakat_server.common.clock import wall_us
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, reason, unreadable
-from mufakat_server.services.redis.rdb.errors import RdbError, Unsupported
+from mufakat_server.services.redis.rdb.errors import OtherFormat, RdbError, Unsupported
 from mufakat_server.services.redis.rdb.files import Record, Skipped, read_file
 from mufakat_server.services.redis.rdb.payloads import decode
 from mufakat_server.services.transfer.link import Endpoint, Link, Rejected
@@ -24,6 +24,11 @@ REPLY_SECONDS = 120.0
 PAGE_KEYS_MIN, PAGE_KEYS_MAX, PAGE_BYTES = 4, 1_000, 4 << 20
 #: A larger difference between the clocks of the source and of this host is reported.
 SKEW_SECONDS_MAX = 5
+#: By the code of an error reply.
+_ADVICE = {
+    "NOAUTH": f" Give the password in {PASSWORD_VARIABLE}, or in the URL.",
+    "NOPERM": " The user needs these ACL rules: ~* +@read +@connection +info +time",
+}
 
 
 class Source(Protocol):
@@ -39,11 +44,20 @@ class Source(Protocol):
     def records(self) -> Iterator[Record | Skipped]: ...
 
 
-def open_source(text: str, ca: str | None) -> Source:
+class Certificates(NamedTuple):
+    """The PEM files for a `rediss://` source. `key` is None if `cert` contains the key."""
+
+    ca: str | None = None
+    cert: str | None = None
+    key: str | None = None
+
+
+def open_source(text: str, certificates: Certificates) -> Source:
     if re.match(r"[A-Za-z][\w+]+://", text):
-        return ServerSource(text, ca)
+        return ServerSource(text, certificates)
     if not os.path.isfile(text):
-        raise UsageError("There is no such file. SOURCE is an RDB file, or a URL such as redis://localhost:6379.")
+        problem = "This is not a regular file" if os.path.exists(text) else "There is no such file"
+        raise UsageError(f"{problem}. SOURCE is an RDB file, or a URL such as redis://localhost:6379.")
     return FileSource(Path(text))
 
 
@@ -63,6 +77,11 @@ class FileSource:
                     yield record
         except OSError as error:
             raise ClusterError(f"{unreadable(error, self._path)}.") from error
+        except OtherFormat as error:
+            raise ClusterError(
+                f"{self.name} cannot be imported: {error.reason}. If the file is compressed, unpack it. If it is an "
+                "append-only file, start Redis with it, and import the URL of that server."
+            ) from error
         except RdbError as error:
             raise ClusterError(f"{self.name} cannot be imported: {error}.") from error
 
@@ -70,8 +89,8 @@ class FileSource:
 class ServerSource:
     """Uses `SCAN` and `DUMP`, because hosted servers do not permit `SYNC` or `BGSAVE`. It writes nothing."""
 
-    def __init__(self, url: str, ca: str | None) -> None:
-        self._endpoint = _endpoint_of(url, ca)
+    def __init__(self, url: str, certificates: Certificates) -> None:
+        self._endpoint = _endpoint_of(url, certificates)
         self.name, self.fraction = f"Redis at {self._endpoint}", 0.0
         self.notes: list[str] = []
         with self._connected() as link:
@@ -112,16 +131,19 @@ class ServerSource:
             with closing(Link(self._endpoint, REPLY_SECONDS)) as link:
                 yield link
         except ssl.SSLCertVerificationError as error:
-            raise ClusterError(f"{self.name} is not trusted: {error.verify_message}. See --source-ca.") from error
+            problem = error.verify_message.rstrip(".")
+            raise ClusterError(f"{self.name} is not trusted: {problem}. See --source-ca.") from error
         except (OSError, UnicodeError) as error:
+            # A server that wants a certificate may just close the connection.
+            wants = " If the server requires a client certificate, add --source-cert." if self._endpoint.tls else ""
             problem = "it did not respond in time" if isinstance(error, TimeoutError) else reason(error)
-            raise ClusterError(f"{self.name} cannot be read: {problem}. Check the URL, then try again.") from error
+            raise ClusterError(f"{self.name} cannot be read: {problem}. Check the URL.{wants}") from error
         except Rejected as error:
-            advice = f" Give the password in {PASSWORD_VARIABLE}, or in the URL." if error.code == "NOAUTH" else ""
+            advice = _ADVICE.get(error.code, "")
             raise ClusterError(f"{self.name} replied: {str(error).rstrip('. ')}.{advice}") from error
 
 
-def _endpoint_of(url: str, ca: str | None) -> Endpoint:
+def _endpoint_of(url: str, certificates: Certificates) -> Endpoint:
     try:
         parts = urlsplit(url)
         port = parts.port or 6379
@@ -134,18 +156,27 @@ def _endpoint_of(url: str, ca: str | None) -> Endpoint:
             "The URL must look like redis://HOST:PORT or rediss://USER:PASSWORD@HOST:PORT. Percent-encode special "
             f"characters of the password, or give it in {PASSWORD_VARIABLE}."
         )
-    tls = None
-    if parts.scheme in ("rediss", "valkeys"):
-        try:
-            tls = ssl.create_default_context(cafile=ca)
-        except OSError as error:
-            raise UsageError(f"--source-ca: {ca} cannot be read, or has no certificate in PEM form.") from error
-        # Strict verification would reject a CA made with `openssl req -x509`.
-        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    tls = _tls_of(certificates) if parts.scheme in ("rediss", "valkeys") else None
     user = [unquote_to_bytes(parts.username)] if parts.username else []
     password = unquote_to_bytes(parts.password or "") or os.fsencode(os.environ.get(PASSWORD_VARIABLE, ""))
     # As in `redis-cli`, a single word before the @ is the password.
-    return Endpoint(parts.hostname, port, tls, (*user, password) if password else tuple(user))
+    has_password = password or (user and parts.password is not None)
+    return Endpoint(parts.hostname, port, tls, (*user, password) if has_password else tuple(user))
+
+
+def _tls_of(files: Certificates) -> ssl.SSLContext:
+    try:
+        tls = ssl.create_default_context(cafile=files.ca)
+    except OSError as error:
+        raise UsageError(f"--source-ca: {files.ca} cannot be read, or has no certificate in PEM form.") from error
+    # Strict verification would reject a CA made with `openssl req -x509`.
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    if files.cert:
+        try:
+            tls.load_cert_chain(files.cert, files.key)
+        except OSError as error:
+            raise UsageError("--source-cert and --source-key need a certificate and its key, in PEM form.") from error
+    return tls
 
 
 def _info(link: Link) -> dict[str, str]:
@@ -159,6 +190,8 @@ def _database(link: Link, database: int) -> Iterator[Record | Skipped]:
         expiry_command = b"PEXPIRETIME"
     except Rejected:
         expiry_command = b"PTTL"
+    # `PTTL` is relative. Each key needs its own time, because a large `DUMP` delays the rest of a pipeline.
+    clock = [(b"TIME",)] if expiry_command == b"PTTL" else []
     # `SCAN` may return a key twice.
     seen: set[bytes] = set()
     cursor, count = b"", PAGE_KEYS_MIN
@@ -166,14 +199,14 @@ def _database(link: Link, database: int) -> Iterator[Record | Skipped]:
         cursor, keys = link.ask(b"SCAN", cursor or b"0", b"COUNT", b"%d" % count)
         keys = [key for key in dict.fromkeys(keys) if key not in seen]
         seen.update(keys)
-        link.send([(b"TIME",), *(words for key in keys for words in ((b"DUMP", key), (expiry_command, key)))])
-        (seconds, microseconds), *replies = [_accepted(link.receive()) for _ in range(1 + 2 * len(keys))]
-        since_ms = int(seconds) * 1000 + int(microseconds) // 1000 if expiry_command == b"PTTL" else 0
+        link.send([words for key in keys for words in ((b"DUMP", key), (expiry_command, key), *clock)])
+        replies = [[_accepted(link.receive()) for _ in range(2 + len(clock))] for _ in keys]
         size = 0
-        for key, payload, expiry_ms in zip(keys, replies[::2], replies[1::2], strict=True):
+        for key, (payload, expiry_ms, *times) in zip(keys, replies, strict=True):
             # The key may have been removed since the scan.
             if payload is not None and expiry_ms != -2:
                 size += len(payload)
+                since_ms = int(times[0][0]) * 1000 + int(times[0][1]) // 1000 if times else 0
                 yield _record(database, key, payload, None if expiry_ms == -1 else since_ms + expiry_ms)
         count = max(PAGE_KEYS_MIN, min(PAGE_KEYS_MAX, 2 * count, count * PAGE_BYTES // (size or 1)))
 

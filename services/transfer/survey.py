@@ -120,7 +120,7 @@ def _add(found: Survey, record: Record, value_bytes: int, snapshot: Snapshot) ->
     found.databases.add(record.database)
     if line is None:
         found.missing.add(name)
-    elif _are_equal(wanted, _live(snapshot.record(line), soon_ms)):
+    elif _are_equal(wanted, snapshot.record(line), soon_ms):
         return
     else:
         found.different.add(name)
@@ -140,7 +140,8 @@ def _live(record: Record, now_ms: int) -> Record | None:
     return None if value is None else Record(record.database, record.key, value, record.expires_at_ms)
 
 
-def _are_equal(wanted: Record, stored: Record | None) -> bool:
-    if stored is None or wanted.value != stored.value:
+def _are_equal(wanted: Record, stored: Record, now_ms: int) -> bool:
+    # The stored key may be due a moment before the wanted one, so only the tolerance judges its expiry.
+    if wanted.value != without_due_fields(stored.value, now_ms):
         return False
     return abs((wanted.expires_at_ms or 0) - (stored.expires_at_ms or 0)) <= EXPIRY_TOLERANCE_MS

@@ -17,6 +17,10 @@ class WrongFooter(RdbError):
     """A payload does not end with a valid version and its checksum."""
 
 
+class OtherFormat(RdbError):
+    """A file is not an RDB file, or its RDB data is only a part of an append-only file."""
+
+
 class Unsupported(RdbError):
     """The input may be intact, but has a value that Mufakat cannot store, such as that of a module. `reason`
     names that value."""

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from io import BytesIO
 from typing import BinaryIO, NamedTuple
 
-from mufakat_server.services.redis.rdb.errors import RdbError, Skippable
+from mufakat_server.services.redis.rdb.errors import OtherFormat, RdbError, Skippable
 from mufakat_server.services.redis.rdb.meter import UNMETERED
 from mufakat_server.services.redis.rdb.primitives import (
     BLOCK_BYTES,
@@ -76,14 +76,14 @@ def read_file(file: BinaryIO) -> Iterator[Record | Skipped]:
     if version >= _CHECKSUM_SINCE and int.from_bytes(reader.take(CHECKSUM_BYTES), "little") not in (0, checksum):
         raise RdbError("the checksum is wrong", offset)
     if not reader.is_at_end():
-        raise reader.error("more data follows the end of the RDB data, as in an append-only file")
+        raise OtherFormat("more data follows the end of the RDB data, as in an append-only file", reader.offset)
 
 
 def _read_header(reader: FileReader) -> int:
     header = reader.take(_HEADER_BYTES)
     number = header.removeprefix(b"REDIS").removeprefix(b"VALKEY")
     if number == header or not number.isdigit():
-        raise RdbError("this is not an RDB file", 0)
+        raise OtherFormat("this is not an RDB file", 0)
     return int(number)
 
 
@@ -95,7 +95,8 @@ def _skip(reader: FileReader, first: int, version: int) -> str | None:
     elif first == _FREQUENCY:
         reader.byte()
     elif first == _PROPERTY:
-        _name, _value = reader.string(), reader.string()
+        if (reader.string(), reader.string()) == (b"aof-base", b"1"):
+            raise OtherFormat("this is the base of an append-only file, so it lacks the later writes", reader.offset)
     elif first == _FUNCTIONS:
         reader.string()
         return "a library of functions"
