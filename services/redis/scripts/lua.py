@@ -16,7 +16,7 @@ from lupa.lua51 import LuaError, LuaRuntime
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.cache.request_limits import RequestLimits
 from mufakat_server.services.redis.long_runs import NeedsLongRun
-from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, encode_in_pieces
+from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, double_text, encode_in_pieces
 from mufakat_server.services.redis.scripts.calls import call
 from mufakat_server.services.redis.scripts.inputs import RESP, simple_form
 from mufakat_server.services.redis.scripts.results import apply_tokens, line_of
@@ -204,6 +204,7 @@ class Interpreter:
                 self._next_piece,
                 self._put,
                 self._sha1,
+                self._double_text,
                 self._limit_memory,
                 self._unlimit_memory,
                 self._may_continue,
@@ -250,6 +251,11 @@ class Interpreter:
     def _sha1(self, text: bytes) -> bytes:
         self._unlimit_memory()
         return digest_of(text).encode()
+
+    def _double_text(self, number: float) -> bytes:
+        self._unlimit_memory()
+        # lupa passes a whole number as an `int`.
+        return double_text(float(number))
 
     def _input(self, index: int) -> tuple[Any, ...]:
         self._unlimit_memory()

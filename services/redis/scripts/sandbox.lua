@@ -4,8 +4,8 @@
 -- The memory limit applies only while Lua code runs, never during a call into Python. Lua cannot report an
 -- out-of-memory error to Python, so the process would exit.
 
-local call, input, next_piece, put, sha1, limit_memory, unlimit_memory, may_continue, TEXT_BYTES_MAX, seed, version,
-  parts, libraries = ...
+local call, input, next_piece, put, sha1, double_text, limit_memory, unlimit_memory, may_continue, TEXT_BYTES_MAX,
+  seed, version, parts, libraries = ...
 
 local find, gsub, sub, format, byte = string.find, string.gsub, string.sub, string.format, string.byte
 local floor, max, unpack = math.floor, math.max, unpack
@@ -22,8 +22,8 @@ local COMPILED_BYTES_MAX = 1024 * 1024
 local ERROR_BYTES_MAX = 10000
 -- A command with more words goes to Python as a table. lupa needs quadratic time for the arguments of a call.
 local WORDS_MAX = 50
--- Estimated cost of a fast Redis command, in steps (see `limits.lua`).
-local CALL_STEPS = 500
+-- Estimated cost of a fast Redis command, and of printing a fraction, in steps (see `limits.lua`).
+local CALL_STEPS, FRACTION_STEPS = 500, 100
 -- Source code is compiled in pieces of this length. The compiler cannot be interrupted within a piece.
 local PIECE_BYTES = 256
 -- The name under which rewritten functions call `select`. A script may have its own variable `select`.
@@ -126,6 +126,18 @@ local redis = {
   REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
 }
 
+-- Returns the shortest text of a number, as Redis 7.4 passes it to a command. Integers need no call into Python.
+local function number_text(number)
+  -- Adding 0 turns -0 into 0.
+  if number ~= number or (number % 1 == 0 and -2 ^ 53 < number and number < 2 ^ 53) then
+    return format("%.17g", number + 0)
+  end
+  allow(FRACTION_STEPS)
+  local text = double_text(number)
+  limit_memory()
+  return text
+end
+
 -- Runs a command as library code. Returns its reply, and whether that is an error.
 local function run_command(words, count)
   enter()
@@ -137,7 +149,7 @@ local function run_command(words, count)
       if type(word) ~= "number" then
         return {err = "ERR Lua redis lib command arguments must be strings or integers"}, true
       end
-      word = format("%.17g", word)
+      word = number_text(word)
       words[place] = word
     end
     size = size + #word

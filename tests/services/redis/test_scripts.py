@@ -243,6 +243,18 @@ async def test_a_lagging_node_finds_a_loaded_script(redis, client, other):
     assert await other("EVALSHA", digest, 0) == 1
 
 
+async def test_a_command_gets_the_shortest_text_of_a_number_as_in_redis_7_4(client):
+    texts = {
+        "0.1": b"0.1", "1 / 3": b"0.3333333333333333", "1e-5": b"0.00001", "1.5e-7": b"1.5e-7", "-7": b"-7",
+        "-tonumber('0')": b"0", "2 ^ 53 - 1": b"9007199254740991", "1e17": b"100000000000000000",
+        "2 ^ 62": b"4611686018427387904", "-2 ^ 63": b"-9223372036854776000", "1e100": b"1e+100", "-1 / 0": b"-inf",
+    }  # fmt: skip
+
+    found = {number: await client("EVAL", f"return redis.call('echo', {number})", 0) for number in texts}
+
+    assert found == texts
+
+
 async def test_random_numbers_differ_between_runs(client):
     drawn = {await client("EVAL", "return math.random(1000000)", 0) for _ in range(5)}
 
