@@ -225,7 +225,9 @@ class RedisConnection(Answering):
 
     def client_name(self) -> str:
         session = self.session
-        return "" if session is None else (session.name or session.library.get("LIB-NAME", b"")).decode()
+        if session is None:
+            return ""
+        return session.redacted(session.name or session.library.get("LIB-NAME", b"")).decode()
 
     @property
     def descriptor(self) -> int:

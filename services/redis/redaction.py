@@ -5,14 +5,25 @@ from mufakat_server.common.tokens import SECRET_LENGTH_MIN, Tokens
 REDACTED = b"(redacted)"
 #: Only words up to this length are compared with the tokens, because each comparison computes a digest.
 TOKEN_BYTES_MAX = 4 << 10
+#: In Redis, these subcommands set passwords. They fail here, but a script that sets up a server still sends them.
+_SETS_PASSWORD = frozenset({(b"ACL", b"SETUSER"), (b"SENTINEL", b"SET"), (b"SENTINEL", b"CONFIG")})
+_PASSWORD_PARAMETERS = frozenset({b"requirepass", b"masterauth", b"tls-key-file-pass", b"tls-client-key-file-pass"})
 
 
 def without_tokens(words: list[bytes], tokens: Tokens) -> list[bytes]:
-    """Hides all arguments of `AUTH` and `HELLO`, because even a wrong password is often nearly right. In other
+    """Hides all arguments of commands with passwords, because even a wrong password is often nearly right. In other
     commands, hides each word that is a token, which a user may have pasted in the wrong place."""
-    if words[0].upper() in (b"AUTH", b"HELLO"):
+    name = words[0].upper()
+    if name in (b"AUTH", b"HELLO"):
         return [words[0], *(word if word in (b"2", b"3") else REDACTED for word in words[1:])]
-    return [REDACTED if _is_token(word, tokens) else word for word in words]
+    if len(words) > 2 and _sets_password(name, words):
+        return [words[0], unless_token(words[1], tokens), *[REDACTED] * (len(words) - 2)]
+    return [unless_token(word, tokens) for word in words]
+
+
+def unless_token(word: bytes, tokens: Tokens) -> bytes:
+    is_token = SECRET_LENGTH_MIN <= len(word) <= TOKEN_BYTES_MAX and tokens.find(word.decode("latin-1")) is not None
+    return REDACTED if is_token else word
 
 
 def shortened(words: list[bytes], tokens: Tokens, *, words_max: int, word_bytes_max: int) -> list[bytes]:
@@ -22,8 +33,10 @@ def shortened(words: list[bytes], tokens: Tokens, *, words_max: int, word_bytes_
     return shown if kept is words else [*shown, b"... (%d more arguments)" % (len(words) - len(kept))]
 
 
-def _is_token(word: bytes, tokens: Tokens) -> bool:
-    return SECRET_LENGTH_MIN <= len(word) <= TOKEN_BYTES_MAX and tokens.find(word.decode("latin-1")) is not None
+def _sets_password(name: bytes, words: list[bytes]) -> bool:
+    if name == b"CONFIG":
+        return words[1].upper() == b"SET" and not _PASSWORD_PARAMETERS.isdisjoint(map(bytes.lower, words[2:]))
+    return name in (b"ACL", b"SENTINEL") and (name, words[1].upper()) in _SETS_PASSWORD
 
 
 def _cut(word: bytes, bytes_max: int) -> bytes:

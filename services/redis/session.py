@@ -20,7 +20,7 @@ from mufakat_server.services.redis.monitors import Monitors
 from mufakat_server.services.redis.names import name_of
 from mufakat_server.services.redis.output import Unsent
 from mufakat_server.services.redis.queued import QueuedSize
-from mufakat_server.services.redis.redaction import shortened
+from mufakat_server.services.redis.redaction import shortened, unless_token
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staged_change import RowNotRead
 from mufakat_server.services.redis.staging import StagedChanges
@@ -270,7 +270,12 @@ class Session:
         slow: SlowCommands = context.parts[SlowCommands]
         shown = tuple(shortened(words, context.tokens, words_max=SLOW_WORDS_MAX, word_bytes_max=SLOW_WORD_BYTES_MAX))
         time_s, address = context.environment.wall_ms() // 1000, self.connection.usage.address
-        slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, self.name, self.call.token))
+        name = self.redacted(self.name)
+        slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, name, self.call.token))
+
+    def redacted(self, name: bytes) -> bytes:
+        """Returns a name of this client as others may see it. A client may have sent its token as the name."""
+        return unless_token(name, self.call.context.tokens)
 
     def use_token(self, token: Token | None) -> None:
         """Changes the client's token. This ends `MONITOR`, which the new token may not permit."""

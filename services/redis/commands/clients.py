@@ -172,7 +172,8 @@ def _unblock(session: Session, arguments: Arguments) -> int:
 def _described(session: Session, viewer: Session) -> bytes:
     """Returns the line of a connection. Libraries reject fields that Redis does not have."""
     link, now_s = session.connection, asyncio.get_running_loop().time()
-    library, version = (session.library.get(name, b"").decode() for name in ("LIB-NAME", "LIB-VER"))
+    names = session.name, session.library.get("LIB-NAME", b""), session.library.get("LIB-VER", b"")
+    name, library, version = (session.redacted(each).decode() for each in names)
     sub, psub, ssub = (len(session.subscriptions.get(kind, ())) for kind in (CHANNEL, PATTERN, SHARD))
     states = {
         "O": link in session.monitors, "P": session.subscriptions, "x": session.queue is not None,
@@ -184,7 +185,7 @@ def _described(session: Session, viewer: Session) -> bytes:
     total_bytes = memory.input_bytes + memory.argument_bytes + memory.output_bytes + queued_bytes
     return (
         f"id={session.id} addr={link.usage.address} laddr={join_address(*session.reached)} fd={link.descriptor} "
-        f"name={session.name.decode()} age={int(now_s - link.usage.opened_s)} "
+        f"name={name} age={int(now_s - link.usage.opened_s)} "
         f"idle={0 if session is viewer else int(link.usage.idle_s(now_s))} flags={flags} db={session.database} "
         f"sub={sub} psub={psub} ssub={ssub} multi={-1 if session.queue is None else len(session.queue)} "
         f"watch={0 if session.watch is None else len(session.watch.versions)} qbuf={memory.input_bytes} qbuf-free=0 "

@@ -156,6 +156,31 @@ async def test_no_token_is_shown_even_in_a_mistyped_command(redis, slow):
     assert "secret" not in str([lines, found])
 
 
+@pytest.mark.parametrize(
+    "command",
+    ["acl setuser u >secret", "config set timeout 0 RequirePass secret", "sentinel set mufakat auth-pass secret"],
+)
+async def test_a_password_for_a_redis_server_is_not_shown(redis, slow, command):
+    require_tokens(redis)
+    admin = await connect_as(redis, ADMIN)
+
+    await admin.together(command.split())
+
+    name, subcommand, *rest = command.split()
+    assert f"{name} {subcommand}{' (redacted)' * len(rest)}" in await logged(admin)
+
+
+async def test_a_token_that_is_a_client_name_is_not_shown(redis, slow):
+    require_tokens(redis)
+    admin, reader = await connect_as(redis, ADMIN), await connect_as(redis, READER)
+
+    await admin.together(*(("client", *words.split(), ADMIN) for words in ("setname", "setinfo lib-name")))
+
+    assert b" name=(redacted) " in (listed := await reader("client", "list"))
+    assert ADMIN not in str([listed, await reader("slowlog", "get", -1)])
+    assert await admin("client", "getname") == ADMIN.encode()
+
+
 async def test_a_token_with_prefixes_sees_only_its_own_commands(redis, slow):
     require_tokens(redis)
     monitor, reader = await connect_as(redis, LIMITED_ADMIN), await connect_as(redis, READER)
