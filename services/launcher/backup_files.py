@@ -8,9 +8,8 @@ import os
 import stat
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -66,7 +65,7 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
     temporary = file.with_name(f"{file.name}.{os.getpid()}.partial")
     try:
         temporary.unlink(missing_ok=True)
-        with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as output:
+        with open(temporary, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
             yield output
             output.flush()
             os.fsync(output.fileno())
@@ -76,7 +75,9 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
     except OSError as error:
         raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     finally:
-        temporary.unlink(missing_ok=True)
+        # On a read-only file system, this fails even for a missing file, and would hide the first error.
+        with suppress(OSError):
+            temporary.unlink()
 
 
 def describe_backup(backup: Backup) -> str:

@@ -4,6 +4,7 @@ import ssl
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -39,7 +40,8 @@ def attempts(seconds: float) -> Iterator[int]:
 class Target:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        #: The URLs of the cache nodes, and their Redis addresses with the leader first.
+        #: The URLs of the cache nodes, the URLs to try, and the Redis addresses with the leader first.
+        self._cache_urls: list[str] = []
         self._urls: list[str] = []
         self._redis_addresses: list[str] = []
         cluster.finish(self._find_nodes())
@@ -49,8 +51,9 @@ class Target:
     async def _find_nodes(self) -> None:
         async with Site(self._cluster.connection_info) as site:
             (responses,) = await site.ask_all("node.status")
-            # The user's addresses may be the only reachable ones, for example behind a proxy.
-            self._urls = [*dict.fromkeys((*self._cluster.connection_info.addresses, *site.addresses_of(GROUP)))]
+            self._cache_urls = site.addresses_of(GROUP)
+        # The user's addresses may be the only reachable ones, for example behind a proxy.
+        self._urls = [*dict.fromkeys((*self._cluster.connection_info.addresses, *self._cache_urls))]
         nodes = [each for each in responses.values() if isinstance(each, dict) and GROUP in each["groups"]]
         nodes.sort(key=lambda node: node["groups"][GROUP]["role_name"] != "leader")
         self._redis_addresses = [node["redis"] for node in nodes if node.get("redis")]
@@ -83,17 +86,22 @@ class Target:
         """Tries the nodes in turn. The library sends `admin` operations to any node, even one without the cache."""
         info = self._cluster.connection_info
         for url in self._urls:
-            with Cluster((url,), info.token, info.ca) as node:
+            with Cluster((url,), info.token, info.ca) as node, suppress(errors.NoCluster, errors.UnknownOutcome):
                 try:
                     return node.ask(operation, changes=changes, **fields)
-                except (errors.BadUsage, errors.NoCluster, errors.UnknownOutcome) as error:
-                    problem = error
-        raise problem
+                except errors.BadUsage:
+                    if url in self._cache_urls:
+                        raise
+        raise NoCluster("No cache node can be reached, or the cache has no leader. `mufakat status` shows why.")
 
     def snapshot(self) -> Snapshot:
         """Returns the keys of the cache at one moment, after every write that was acknowledged before the call."""
         info = self._cluster.connection_info
-        with tempfile.TemporaryDirectory(prefix="mufakat-") as folder:
+        try:
+            temporary = tempfile.TemporaryDirectory(prefix="mufakat-")
+        except OSError as error:
+            raise ClusterError("No folder can hold a copy of the cache. Set TMPDIR to a writable one.") from error
+        with temporary as folder:
             for _ in attempts(PATIENCE_SECONDS):
                 problems = []
                 for url in map(urlsplit, self._urls):

@@ -77,7 +77,7 @@ def test_keys_of_all_types_survive_a_leader_kill_and_the_way_back(nodes, source,
         assert digest_of(copy, KEYS) == digest_of(source, KEYS)
 
 
-def test_commands_find_the_cache_in_the_separated_topology(source, tmp_path):
+def test_commands_find_the_cache_in_the_separated_topology(source, tmp_path, monkeypatch):
     source.set("key", "value")
     with running_cluster(tmp_path / "home", topology="separated") as separated:
         nodes = Nodes(separated)
@@ -88,6 +88,12 @@ def test_commands_find_the_cache_in_the_separated_topology(source, tmp_path):
         assert (imported.exit_code, exported.exit_code) == (0, 0), imported.output + exported.output
         assert nodes.client(node="cache1").info()["maxmemory_policy"] == "noeviction"
         assert "out.rdb: 1 key" in exported.output
+
+        for node in ("cache1", "cache2", "cache3"):
+            kill_process_of(separated, node)
+        monkeypatch.setattr("mufakat_cli.connection.TIMEOUT_SECONDS", 0.5)
+        stopped = nodes.run("export", tmp_path / "out.rdb")
+        assert (stopped.exit_code, "No cache node can be reached" in stopped.output) == (4, True), stopped.output
 
 
 @needs_redis_7_4
@@ -180,6 +186,17 @@ def test_export_has_the_keys_of_other_protocols_and_does_not_count_as_a_backup(n
         assert 900 < copy.ttl("user") <= 1000
     logs = [record for node in ("node1", "node2", "node3") for record in nodes.cluster.log_records(node)]
     assert not [record for record in logs if "backup taken" in record.values()]
+
+
+def test_export_explains_that_it_cannot_create_its_files(nodes, tmp_path, monkeypatch):
+    # The name of the temporary file is too long, so even its removal fails, as on a read-only file system.
+    too_long = nodes.run("export", tmp_path / ("x" * 250))
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    no_folder = nodes.run("export", tmp_path / "dump.rdb")
+
+    assert (too_long.exit_code, "No backup was written" in too_long.output) == (1, True), too_long.output
+    assert (no_folder.exit_code, "Set TMPDIR" in no_folder.output) == (1, True), no_folder.output
+    assert not list(tmp_path.iterdir())
 
 
 def test_errors_of_the_source_name_the_remedy_and_no_password(nodes, source, monkeypatch):
