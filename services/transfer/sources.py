@@ -156,6 +156,9 @@ def _endpoint_of(url: str, certificates: Certificates) -> Endpoint:
             "The URL must look like redis://HOST:PORT or rediss://USER:PASSWORD@HOST:PORT. Percent-encode special "
             f"characters of the password, or give it in {PASSWORD_VARIABLE}."
         )
+    if parts.query:
+        # Ignoring `?ssl=true` would send the password without TLS.
+        raise UsageError("The URL takes no options after a `?`. For TLS, use rediss:// and --source-ca.")
     tls = _tls_of(certificates) if parts.scheme in ("rediss", "valkeys") else None
     user = [unquote_to_bytes(parts.username)] if parts.username else []
     password = unquote_to_bytes(parts.password or "") or os.fsencode(os.environ.get(PASSWORD_VARIABLE, ""))

@@ -207,6 +207,7 @@ def test_errors_of_the_source_name_the_remedy_and_no_password(nodes, source, mon
         for text, expected in (
             (source.url, "REDISCLI_AUTH"),
             (f"redis://:cret@{address}", "WRONGPASS"),
+            (f"redis://:cret@{address}?ssl=true", "use rediss://"),
             (f"redis://:se/cret@{address}", "Percent-encode"),
             (f"redis://:cret@127.0.0.1:{free_port()}", "connection refused"),
             (f"redis://127.0.0.1:{silent.getsockname()[1]}", "did not respond"),
