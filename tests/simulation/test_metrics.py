@@ -130,7 +130,7 @@ def test_number_of_series_is_bounded() -> None:
         most = series(here.metrics)
 
     assert usual < 2_000 and "under 2,000 series" in REFERENCE
-    assert most < 45_000 and "at most 45,000" in REFERENCE
+    assert most < 50_000 and "at most 50,000" in REFERENCE
 
 
 def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:

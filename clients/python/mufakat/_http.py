@@ -63,7 +63,8 @@ WHOLE_BODY_BYTES_MAX = 1 << 20
 GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
-    "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction",
+    "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
+    "cache.slowlog",
 })  # fmt: skip
 
 _json = msgspec.json
