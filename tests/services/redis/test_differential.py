@@ -156,6 +156,11 @@ def needs_7_4(words):
     return (name in (b"ZRANK", b"ZREVRANK") and len(words) > 3) or (name.startswith(b"XREAD") and b"+" in words)
 
 
+def overflows_in_redis(words):
+    """Redis adds the current time to this TTL without a check, and then drops the key as expired."""
+    return words[0].upper().startswith(b"RESTORE") and words[2:3] == [b"%d" % (2**63 - 1)]
+
+
 def as_in_7_0(words, reply):
     """Removes from a reply what differs between Redis 7.0 and 7.4."""
     if words[0].upper() == b"XINFO":
@@ -240,6 +245,7 @@ class Comparison:
     async def run(self, way, commands):
         """Sends the commands to both servers. A command with an undefined reply needs a step of its own."""
         commands = [words for words in commands if self.is_7_4 or not needs_7_4(words)]
+        commands = [words for words in commands if not overflows_in_redis(words)]
         if way == "alone":
             for words in commands:
                 await self.run("pipeline", [words])

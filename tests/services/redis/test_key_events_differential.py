@@ -24,7 +24,6 @@ class Sender(Comparison):
 DIFFERENT = re.compile(
     rb"""SPOP                       # `Comparison` corrects the random result with further commands.
     | SET\ .*\ PXAT\ 1\b          # Redis stores the key and expires it later. The cluster removes it.
-    | RESTORE.*\ 9223372036854775807\b  # The expiry overflows in Redis.
     | BITFIELD\ .*\ FAIL\b         # Redis has no event if a failed operation only extends the string.
     """,
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
