@@ -113,7 +113,7 @@ test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one if p
 	@docker/with-engine.sh tests/docker/run.sh
 
 test-redis: $(DEV) $(REDIS_7_4)/bin/redis-server  ## compare with Redis 7.4 from conda-forge: MAMBA=micromamba|conda
-	@MUFAKAT_TEST_REDIS_7_4=$(REDIS_7_4)/bin/redis-server $(PYTEST) -m "not docker" \
+	@TEST_REDIS_7_4=$(REDIS_7_4)/bin/redis-server $(PYTEST) -m "not docker" \
 		$$(grep -rl --include 'test_*.py' needs_redis_7_4 tests)
 
 lint: $(DEV) | $(LINKS)  ## check the style and the types

@@ -10,8 +10,8 @@ from tests.services.over_stream import OverStream, over_http
 #: For a test that compares with a real Redis server.
 needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
 #: The path of a `redis-server` 7.4, the version that nodes claim. Debian has 7.0; conda-forge has 7.4.
-REDIS_7_4 = os.environ.get("MUFAKAT_TEST_REDIS_7_4", "")
-needs_redis_7_4 = pytest.mark.skipif(not REDIS_7_4, reason="MUFAKAT_TEST_REDIS_7_4 names no redis-server")
+REDIS_7_4 = os.environ.get("TEST_REDIS_7_4", "")
+needs_redis_7_4 = pytest.mark.skipif(not REDIS_7_4, reason="TEST_REDIS_7_4 names no redis-server")
 #: For a large table that does not depend on the transport. It replaces the `over` fixture.
 STREAM_AT_NIGHT = pytest.mark.parametrize(
     "over", [pytest.param(over_http, id="http"), pytest.param(OverStream, id="stream", marks=pytest.mark.nightly)]
