@@ -10,7 +10,7 @@ from docker.release.commands import ReleaseError
 from docker.release.report import table
 
 #: The SPDX identifiers of the licences under which we may distribute a dependency.
-KNOWN = frozenset({"Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "MIT", "MIT-0", "PSF-2.0"})
+KNOWN = frozenset({"Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "MIT", "MIT-0", "PSF-2.0", "Zlib"})
 #: Older packages have free text or a classifier instead of an SPDX expression.
 ALIASES = {
     "Apache 2.0": "Apache-2.0",
