@@ -88,6 +88,7 @@ def import_with_kill(nodes: Nodes, ports: list[int], command: list[str], keys: i
     leader = nodes.addresses.index(leader_first(nodes.addresses, WRITE)[0])
     client = Redis(port=ports[leader], socket_timeout=None)
     with subprocess.Popen(command) as process:
+        # redis-py declares that a reply may be awaitable.
         while process.poll() is None and (copied := client.dbsize()) < keys // 3:  # type: ignore[operator]
             time.sleep(0.1)
         if process.poll() is None:

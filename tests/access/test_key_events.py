@@ -1,4 +1,4 @@
-"""Tests who may turn keyspace notifications on, and who receives them."""
+"""Tests which roles may turn keyspace notifications on, and which tokens receive them."""
 
 import pytest
 

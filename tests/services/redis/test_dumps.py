@@ -180,7 +180,7 @@ async def test_keys_migrate_from_a_real_server_and_can_be_restored_there(redis, 
         for words in PLAIN_COMMANDS + STREAM_COMMANDS:
             real.execute_command(*words)
         real.pexpire("list", 90_000)
-        values = {key: decode(real.dump(key)) for key in real.keys()}  # noqa: SIM118
+        values = {key: decode(real.dump(key)) for key in real.keys()}  # noqa: SIM118 - not a dict
         await asyncio.to_thread(real.migrate, "127.0.0.1", redis.ports["node2"], [*values], 2, 20_000)
         await client("SELECT", 2)
         assert 60_000 < await client("PTTL", "list") <= 90_000

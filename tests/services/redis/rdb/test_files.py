@@ -151,5 +151,5 @@ def test_a_real_server_loads_our_file(program, source, tmp_path):
         values |= {b"%d %d" % (seed, n): value for seed in range(20) for n, value in enumerate(random_values(seed))}
     (tmp_path / "dump.rdb").write_bytes(written(Record(0, key, value, LATER_MS) for key, value in values.items()))
     with real_server(program, tmp_path) as client:
-        assert {key: decode(client.dump(key)) for key in client.keys()} == values  # noqa: SIM118
+        assert {key: decode(client.dump(key)) for key in client.keys()} == values  # noqa: SIM118 - not a dict
         assert client.pexpiretime("list") == LATER_MS
