@@ -75,7 +75,7 @@ def test_the_design_walkthroughs_name_existing_files_once_each(walk):
 
 
 def test_the_clients_page_lists_every_error_reason_with_its_status():
-    page = (ROOT / "docs" / "clients.md").read_text()
+    page = (ROOT / "docs" / "http-clients.md").read_text()
     rows = re.findall(r"^\| ([\d, ]+) \| ([`\w, ]+) \|", page, re.MULTILINE)
     told = {reason: statuses for statuses, reasons in rows for reason in re.findall(r"\w+", reasons)}
 

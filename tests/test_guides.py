@@ -46,7 +46,7 @@ def test_every_curl_call_of_the_readme_is_also_in_the_quickstart():
 def test_each_page_uses_its_own_queue_names():
     """Readers try several pages on the same cluster, and must not find messages from an earlier page."""
     used = []
-    for page in ("../README.md", "queues.md", "python.md", "recipes.md"):
+    for page in ("../README.md", "queues.md", "python-library.md", "recipes.md"):
         programs = "".join(code_blocks(page, "sh") + code_blocks(page, "python"))
         used += {*re.findall(r"""(?:queue/push '{"queue": "|\.queue\("|queue send )(\w+)""", programs)}
 

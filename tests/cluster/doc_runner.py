@@ -28,7 +28,7 @@ VARIES = {
     "source", "token", "version",
 }  # fmt: skip
 
-#: Wraps curl to retry after a leader failure, with one idempotency key for all attempts (see docs/clients.md).
+#: Wraps curl to retry after a leader failure, with one idempotency key for all attempts (see docs/http-clients.md).
 CURL = """
 curl() {
     local told key=(-H "Idempotency-Key: $RANDOM-$RANDOM-$RANDOM")

@@ -21,8 +21,8 @@ def addresses_of(running: Cluster) -> str:
 
 
 def program(number: int, nodes: str, **replaced: str) -> str:
-    """Returns an example program of docs/python-adapters.md, changed to use these nodes."""
-    text = code_blocks("python-adapters.md", "python")[number]
+    """Returns an example program of docs/python-frameworks.md, changed to use these nodes."""
+    text = code_blocks("python-frameworks.md", "python")[number]
     addresses = ("http://localhost:8000,http://localhost:8001,http://localhost:8002", nodes)
     schemeless = tuple(each.replace("http://", "") for each in addresses)
     for old, new in (addresses, schemeless, *replaced.items()):

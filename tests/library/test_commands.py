@@ -32,7 +32,7 @@ from tests.helpers import code_blocks
 from tests.library.adapters import BIN, MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
 
-PAGE = (Path(__file__).parents[2] / "docs" / "command-for-data.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "cli.md").read_text("utf-8")
 
 
 def printed(result: Result) -> str:
@@ -670,7 +670,7 @@ def test_docs_list_every_command_and_exit_code():
 @pytest.mark.parametrize(
     "page",
     [
-        pytest.param("command-for-data.md", marks=pytest.mark.long),
+        pytest.param("cli.md", marks=pytest.mark.long),
         pytest.param("recipes.md", marks=pytest.mark.nightly),
     ],
 )

@@ -43,7 +43,7 @@ combined = pytest.mark.parametrize("cluster", ["combined"], indirect=True)
 
 
 def test_every_page_with_powershell_has_a_test_here():
-    assert {"README.md", "quickstart-windows.md", "powershell.md", "clients.md", "command-for-data.md"} == {*PAGES}
+    assert {"README.md", "quickstart-windows.md", "powershell.md", "http-clients.md", "cli.md"} == {*PAGES}
 
 
 def test_quickstart_prints_what_it_shows(cluster, tmp_path):
@@ -70,7 +70,7 @@ def test_readme_prints_each_response(cluster, tmp_path):
 
 
 def test_stream_example_prints_the_greeting_and_the_response(cluster, tmp_path):
-    greeting, response = paste(blocks_in(PAGES["clients.md"])[0], tmp_path, cluster).splitlines()
+    greeting, response = paste(blocks_in(PAGES["http-clients.md"])[0], tmp_path, cluster).splitlines()
 
     assert '"node":"node1"' in greeting
     assert response.startswith('[[1,200,{"ok":true,"token":')
@@ -83,7 +83,7 @@ def test_data_commands_print_what_the_page_shows(cluster, tmp_path):
     scripts.mkdir(parents=True)
     (scripts / "mufakat").symlink_to(Path(sys.executable).with_name("mufakat"))
     (scripts / "pip").symlink_to(which("true"))
-    script, _ = blocks_in(PAGES["command-for-data.md"])
+    script, _ = blocks_in(PAGES["cli.md"])
 
     for defaults in ("", "$PSNativeCommandArgumentPassing = 'Legacy'; $OutputEncoding = [Text.Encoding]::ASCII"):
         printed = paste(f"function py {{}}\n{defaults}\n{script}", tmp_path, cluster)

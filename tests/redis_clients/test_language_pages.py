@@ -25,7 +25,7 @@ PAGES = {
     "go.md": (".", "go run ."),
     "nodejs.md": (".", "node main.js"),
     "java.md": ("src/main/java", "java -cp 'target/classes:target/dependency/*' Main"),
-    "python-clients.md": (".", f"{sys.executable} main.py"),
+    "redis-py-and-boto3.md": (".", f"{sys.executable} main.py"),
 }
 *OTHERS, PYTHON = PAGES
 
