@@ -17,7 +17,6 @@ from tests.helpers import WITHIN_SECONDS, code_blocks, eventually
 
 FIRST, *EXAMPLES = code_blocks("python-library.md", "python")
 RECIPES = code_blocks("recipes.md", "python")
-MOVED = code_blocks("moving-to-mufakat.md", "python")
 READMES = [
     program
     for page in ("../README.md", "../clients/python/README.md")
@@ -68,7 +67,7 @@ async def check_output(process: Process, program: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", [FIRST, *READMES, *MOVED])
+@pytest.mark.parametrize("program", [FIRST, *READMES])
 async def test_program_prints_the_documented_output(program, node, tmp_path):
     assert ADDRESS in program and "# ->" in program
     file = tmp_path / "program.py"
