@@ -143,9 +143,6 @@ REFUSALS: dict[str, ErrorSpec] = {
         409, "This membership change is not possible. `GET /admin/members` lists the current members.",
         "The membership change is not possible. `detail` gives the reason.", facts=Membership,
     ),
-    "session_expired": ErrorSpec(
-        409, "The session has expired and its locks were released. Open a new session.", "The session has expired.",
-    ),
     "too_large": ErrorSpec(413, "The request is too large. Send less data per request.", "The request is too large."),
     "unsupported_media_type": ErrorSpec(
         415, "The body must be JSON. Send the header `Content-Type: application/json`.",

@@ -24,7 +24,6 @@ CODES = {
     "not_an_integer": "ERR",
     "out_of_range": "ERR",
     "membership_refused": "ERR",
-    "session_expired": "ERR",
     "too_large": "ERR",
     "unsupported_media_type": "ERR",
     "idempotency_key_reused": "ERR",

@@ -9,7 +9,7 @@ from mufakat_server.services.api.errors import REFUSALS, from_raft, refused
 #: The error reasons that clients of the first release depend on.
 CONTRACT = {
     400: {"bad_request"}, 401: {"unauthenticated"}, 403: {"forbidden"}, 404: {"no_such_route"},
-    405: {"method_not_allowed"}, 409: {"deadlock", "fenced", "version_mismatch", "session_expired"},
+    405: {"method_not_allowed"}, 409: {"deadlock", "fenced", "version_mismatch"},
     413: {"too_large"}, 415: {"unsupported_media_type"}, 422: {"idempotency_key_reused"},
     429: {"overloaded", "quota"},
     503: {"no_leader", "no_quorum", "storage_failed", "stopping"}, 504: {"outcome_unknown"},
