@@ -9,6 +9,7 @@ The rest of each page is maintained by hand.
 
 import re
 import sys
+import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -30,7 +31,7 @@ from msgspec.inspect import (
 )
 
 import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands.
-from mufakat_server.common.config import SETTINGS
+from mufakat_server.common.config import SETTINGS, Setting
 from mufakat_server.common.names import has_alias
 from mufakat_server.services.api.answers import NotDone, NotKept
 from mufakat_server.services.api.errors import READ, REFUSALS
@@ -39,18 +40,20 @@ from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIO
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
 from mufakat_server.services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
-from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
+from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS, FixedLimit
 from mufakat_server.services.redis.table import COMMANDS
 
 FOLDER = Path(__file__).resolve().parent
 #: Pages that contain generated tables.
-PAGES = ("http-api.md", "guarantees.md", "limits.md", "coherence.md", "redis.md")
+PAGES = ("http-api.md", "guarantees.md", "limits.md", "settings.md", "coherence.md", "redis.md")
 
 #: Fields that any response may have. The page describes them once, so the tables omit them.
 _OF_EVERY_ANSWER = frozenset({"ok", "replayed", "detail", "reason"})
 #: Units for durations (in seconds) and sizes (in bytes), largest first.
 _SPANS = {"days": 86_400, "hours": 3_600, "minutes": 60}
 _SIZES = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
+#: Maximum length of a generated line that is not a table row.
+_LINE_WIDTH = 120
 
 #: HTTP status of the errors that are specific to some operations.
 CONFLICT = 409
@@ -75,10 +78,11 @@ def families() -> tuple[str, ...]:
 
 
 def refusals() -> Iterator[str]:
-    yield "| refusal | when, and what to do |"
+    """Yields the table of errors, without the advice on retries, which docs/http-clients.md gives by status."""
+    yield "| error | meaning |"
     yield "|---|---|"
     for reason, refusal in REFUSALS.items():
-        yield f"| {refusal.status} `{reason}` | {refusal.when} |"
+        yield f"| {refusal.status} `{reason}` | {refusal.when.partition(' Not executed')[0]} |"
 
 
 def _listed(reasons: Iterable[str]) -> str:
@@ -87,11 +91,11 @@ def _listed(reasons: Iterable[str]) -> str:
 
 def operations(family: str) -> Iterator[str]:
     """Yields the table of a family's operations with their field names. The OpenAPI document describes the fields."""
-    yield "| operation | what it does | request | answer |"
-    yield "|---|---|---|---|"
+    yield "| operation | request | response |"
+    yield "|---|---|---|"
     for each in OPERATIONS:
         if each.name.startswith(f"{family}."):
-            yield f"| {_route(each)} | {_what(each)} | {_listed(_request(each.body))} | {_answer(each)} |"
+            yield f"| {_route(each)}: {_what(each)} | {_listed(_request(each.body))} | {_answer(each)} |"
 
 
 def _route(operation: Operation) -> str:
@@ -135,7 +139,7 @@ def _answer(operation: Operation) -> str:
     done = dict.fromkeys(name for kind in kinds if not issubclass(kind, NotDone) for name in _told(kind))
     reasons = dict.fromkeys(reason for kind in kinds if issubclass(kind, NotDone) for reason in _reasons(kind))
     own = [reason for reason in operation.refuses if REFUSALS[reason].status == CONFLICT]
-    parts = (_listed(done), f"not done: {_listed(reasons)}" if reasons else "", f"409: {_listed(own)}" if own else "")
+    parts = (_listed(done), f"reasons: {_listed(reasons)}" if reasons else "", f"409: {_listed(own)}" if own else "")
     return "; ".join(filter(None, parts))
 
 
@@ -184,7 +188,7 @@ class Bound(NamedTuple):
     """The allowed range of one request field."""
 
     field: str
-    #: The unit of the range: `seconds`, `number`, `characters`, `items` or `characters of each`.
+    #: The unit of the range: `seconds`, `number`, `characters`, `items` or `characters each`.
     of: str
     least: str
     most: int
@@ -203,9 +207,9 @@ def of_requests() -> Iterator[str]:
         most = _shown(bound.most, _SPANS) if bound.of == "seconds" else next(_sized(bound.field, bound.most))
         of = "" if bound.of in ("number", "seconds") else f" {bound.of}"
         where = f" of {', '.join(f'`{name}`' for name in names)}" if count[bound.field, bound.of] > 1 else ""
-        rows.setdefault(f"{bound.least} | {most}{of}", []).append(f"`{bound.field}`{where}")
-    yield "| field | at least | at most |"
-    yield "|---|---|---|"
+        rows.setdefault(f"{bound.least}–{most}{of}", []).append(f"`{bound.field}`{where}")
+    yield "| field | range |"
+    yield "|---|---|"
     for row, fields in rows.items():
         yield f"| {'; '.join(fields)} | {row} |"
 
@@ -221,14 +225,14 @@ def _bounds(field: str, shown: Type) -> Iterator[Bound]:
         for each in shown.fields:
             yield from _bounds(each.encode_name, each.type)
     elif isinstance(shown, IntType | FloatType) and shown.le is not None:
-        least = f"over {shown.gt:g}" if shown.gt is not None else str(shown.ge)
+        least = f">{shown.gt:g}" if shown.gt is not None else str(shown.ge)
         yield Bound(field, "seconds" if isinstance(shown, FloatType) else "number", least, int(shown.le))
     elif isinstance(shown, StrType | ListType) and shown.max_length is not None:
         of = "characters" if isinstance(shown, StrType) else "items"
         yield Bound(field, of, str(shown.min_length or 0), shown.max_length)
         if isinstance(shown, ListType):
             for bound in _bounds(field, shown.item_type):
-                yield bound._replace(of=f"{bound.of} of each") if bound.field == field else bound
+                yield bound._replace(of=f"{bound.of} each") if bound.field == field else bound
 
 
 def of_groups() -> Iterator[str]:
@@ -238,31 +242,66 @@ def of_groups() -> Iterator[str]:
         for limit in service.replicated().limits.declared.values():
             (default,) = _sized(limit.name, limit.default)
             found.setdefault(f"`{limit.name}` | {default} | {limit.what}", []).append(group)
-    yield "| group | limit | default | what |"
-    yield "|---|---|---|---|"
+    yield "| group and limit | default | meaning |"
+    yield "|---|---|---|"
     for row, groups in sorted(found.items(), key=lambda each: len(each[1])):
-        yield f"| {'each' if len(groups) == len(SERVICES) else ', '.join(groups)} | {row} |"
+        yield f"| {'each' if len(groups) == len(SERVICES) else ', '.join(groups)} {row} |"
 
 
-def of_fixed() -> Iterator[str]:
-    """Yields the table of limits that cannot be set."""
-    yield "| group | limit | value | when full | what |"
-    yield "|---|---|---|---|---|"
+def _fixed() -> Iterator[tuple[str, FixedLimit, str]]:
+    """Yields the group, the declaration and the formatted value of each limit that cannot be set."""
     for group, limits in FIXED_LIMITS.items():
         machine = SERVICES[group].machine()
         for limit in limits:
-            (value,) = _sized(limit.name, limit.value(machine))
-            yield f"| {group} | `{limit.name}` | {value} | {limit.when_full} | {limit.what} |"
+            yield group, limit, next(_sized(limit.name, limit.value(machine)))
+
+
+def of_rejecting() -> Iterator[str]:
+    """Yields the table of the fixed limits at which requests are rejected."""
+    yield "| group and limit | value | meaning |"
+    yield "|---|---|---|"
+    for group, limit, value in _fixed():
+        if limit.when_full == "rejects":
+            yield f"| {group} `{limit.name}` | {value} | {limit.what} |"
+
+
+def of_bookkeeping() -> Iterator[str]:
+    """Yields the other fixed limits, one list item per group. `GET /admin/limits` describes them."""
+    found: dict[str, list[str]] = {}
+    for group, limit, value in _fixed():
+        if limit.when_full != "rejects":
+            found.setdefault(group, []).append(f"`{limit.name}` {value}")
+    for group, limits in found.items():
+        yield from textwrap.wrap(f"- {group}: {', '.join(limits)}", _LINE_WIDTH, subsequent_indent="  ")
+
+
+#: The sections of the settings page, by their first setting.
+_SETTING_SECTIONS = {
+    "node_id": "Node and cluster",
+    "heartbeat_ms": "Timeouts",
+    "body_bytes_max": "Requests and connections",
+    "log_level": "Logging",
+    "auth_tokens": "Security",
+    "cache_lease_ms": "Cache",
+    "snapshot_entries": "Raft log",
+}
 
 
 def of_settings() -> Iterator[str]:
-    """Yields the table of ranges for numeric node settings. The defaults are in docs/operations.md."""
-    yield "| setting | range |"
-    yield "|---|---|"
+    """Yields the headings and tables of the node settings, each with its default and its range."""
     for each in SETTINGS:
-        if each.minimum is not None and each.maximum is not None:
-            (most,) = _sized(each.variable, each.maximum)
-            yield f"| `{each.variable}` | {each.minimum}–{most} |"
+        if heading := _SETTING_SECTIONS.get(each.field):
+            yield from ("", f"## {heading}", "", "| variable | default, range | meaning |", "|---|---|---|")
+        yield f"| `{each.variable}` | {_default_and_range(each)} | {each.doc} |"
+
+
+def _default_and_range(setting: Setting) -> str:
+    default = setting.default
+    if setting.minimum is not None:
+        return f"`{default}`, {setting.minimum}–{setting.maximum}"
+    if isinstance(default, bool):
+        return f"`{str(default).lower()}`"
+    return f"`{','.join(default) if isinstance(default, tuple) else default}`" if default else ""
 
 
 def _sized(name: str, *numbers: int) -> Iterator[str]:
@@ -278,7 +317,6 @@ def _shown(number: int, units: dict[str, int]) -> str:
     return str(number)
 
 
-#: Marker text -> function that generates the table. The tables of operations are handled separately.
 #: The heading for the Redis commands of each module, by the start of the module's name.
 _REDIS_FAMILIES = {
     "Strings": ("strings", "subsequences"), "Bitmaps": ("bitmaps",), "Hashes": ("hash",), "Lists": ("lists",),
@@ -302,6 +340,7 @@ def redis_commands() -> Iterator[str]:
         yield f"| {heading} | `{' '.join(sorted(names))}` |"
 
 
+#: Marker text -> function that generates the table. The tables of operations are handled separately.
 _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "refusals": refusals,
     "transitions": transitions,
@@ -309,8 +348,9 @@ _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     **{f"operations that {promise}": _promising(promise) for promise in ("change", "read", "look")},
     "bounds of requests": of_requests,
     "limits of groups": of_groups,
-    "fixed limits": of_fixed,
-    "bounds of settings": of_settings,
+    "fixed limits": of_rejecting,
+    "limits of bookkeeping": of_bookkeeping,
+    "settings": of_settings,
 }
 
 

@@ -1,6 +1,6 @@
-"""Tests that the docs match the code for operations, error reasons, metrics and limits.
+"""Tests that the docs match the code for operations, error reasons, metrics, limits and settings.
 
-tests/cluster/test_config_consistency.py does the same for settings and commands.
+tests/cluster/test_config_consistency.py does the same for commands.
 """
 
 import re
@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from docs import tables
-from mufakat_server.common.config import Settings
+from mufakat_server.common.config import SETTINGS, Settings
 from mufakat_server.common.json import LEVELS_MAX
 from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.variable_names import COMMAND_VARIABLES
 from mufakat_server.services.api.errors import REFUSALS
 from mufakat_server.services.http.stream import stream
 from mufakat_server.services.operations import maintenance
@@ -36,8 +37,8 @@ def test_every_family_of_operations_has_a_table():
     assert "<!-- refusals -->" in REFERENCE
 
 
-def test_the_reference_names_every_metric_with_its_labels():
-    table = REFERENCE.partition("### Metrics")[2].partition("\n## ")[0]
+def test_the_metrics_page_names_every_metric_with_its_labels():
+    table = (ROOT / "docs" / "metrics.md").read_text()
     named = " ".join(re.findall(r"^\|([^|]*)\|", table, re.MULTILINE))
     documented = sorted(re.findall(r"`([^`]+)`", named))
 
@@ -74,10 +75,28 @@ def test_the_design_walkthroughs_name_existing_files_once_each(walk):
     assert sorted(files) == sorted(set(files))
 
 
-def test_the_clients_page_lists_every_error_reason_with_its_status():
+def test_the_clients_page_says_how_to_handle_every_status():
     page = (ROOT / "docs" / "http-clients.md").read_text()
-    rows = re.findall(r"^\| ([\d, ]+) \| ([`\w, ]+) \|", page, re.MULTILINE)
-    told = {reason: statuses for statuses, reasons in rows for reason in re.findall(r"\w+", reasons)}
 
-    assert told.keys() == REFUSALS.keys()
-    assert [reason for reason, refusal in REFUSALS.items() if str(refusal.status) not in told[reason]] == []
+    listed = re.findall(r"\d+", " ".join(re.findall(r"^\| ([\d, ]+) \|", page, re.MULTILINE)))
+
+    assert sorted({200, *(refusal.status for refusal in REFUSALS.values())}) == sorted(map(int, listed))
+
+
+def test_the_settings_page_names_every_variable_that_a_user_sets():
+    page = (ROOT / "docs" / "settings.md").read_text()
+    # Commands set these variables for their child processes.
+    passed_on = {"MUFAKAT_PROCESS_LOCK", "MUFAKAT_LOCK_TOKEN", "MUFAKAT_MESSAGE", "MUFAKAT_DELIVERY"}
+
+    named = set(re.findall(r"MUFAKAT_\w+", " ".join(re.findall(r"^\|([^|]*)\|", page, re.MULTILINE))))
+
+    assert set() == ({setting.variable for setting in SETTINGS} | COMMAND_VARIABLES) - passed_on - named
+
+
+def test_the_settings_page_shows_the_default_and_the_range():
+    rows = "\n".join(tables.of_settings())
+
+    assert "| `MUFAKAT_HEARTBEAT_MS` | `50`, 5–10000 |" in rows
+    assert "| `MUFAKAT_GROUPS` | `lock,queue,cache` |" in rows
+    assert "| `MUFAKAT_JOIN` | `false` |" in rows
+    assert "| `MUFAKAT_CLUSTER` |  |" in rows

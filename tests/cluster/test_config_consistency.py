@@ -6,7 +6,6 @@ from dataclasses import replace
 import pytest
 import yaml
 
-from mufakat_server.common.config import SETTINGS
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.launcher.home import Record, new_cluster
 from mufakat_server.services.launcher.redis_ports import redis_port, redis_site
@@ -108,17 +107,6 @@ def test_compose_file_lists_the_addresses_of_each_group(topology, text):
 
     assert quoted(text, "MUFAKAT_SITE") == site
     assert topology.name != "separated" or quoted(text, "MUFAKAT_SITE_NODES") == nodes
-
-
-def test_docs_list_every_setting_with_its_default():
-    text = (ROOT / "docs" / "operations.md").read_text()
-
-    rows = dict(re.findall(r"^\| `(MUFAKAT_\w+)` \| (.*) \|$", text, flags=re.MULTILINE))
-    for setting in SETTINGS:
-        default = setting.default
-        shown = ",".join(map(str, default)) if isinstance(default, tuple) else str(default)
-        expected = f"`{shown}` | {setting.doc}" if default or default == 0 else f" | {setting.doc}"
-        assert rows[setting.variable] == expected
 
 
 def test_docs_list_exactly_the_existing_commands():

@@ -7,8 +7,6 @@ its headers.
 import json
 import re
 import subprocess
-import sys
-from pathlib import Path
 from shutil import which
 
 import pytest
@@ -78,15 +76,11 @@ def test_stream_example_prints_the_greeting_and_the_response(cluster, tmp_path):
 
 @combined
 def test_data_commands_print_what_the_page_shows(cluster, tmp_path):
-    """The installation is skipped. The second run passes text to programs as PowerShell 5.1 does."""
-    scripts = tmp_path / "env" / "Scripts"
-    scripts.mkdir(parents=True)
-    (scripts / "mufakat").symlink_to(Path(sys.executable).with_name("mufakat"))
-    (scripts / "pip").symlink_to(which("true"))
+    """The second run passes text to programs as PowerShell 5.1 does."""
     script, _ = blocks_in(PAGES["cli.md"])
 
     for defaults in ("", "$PSNativeCommandArgumentPassing = 'Legacy'; $OutputEncoding = [Text.Encoding]::ASCII"):
-        printed = paste(f"function py {{}}\n{defaults}\n{script}", tmp_path, cluster)
+        printed = paste(f"{defaults}\n{script}", tmp_path, cluster)
 
         assert re.findall("# -> (.+)", script) == printed.splitlines()[-1:]
 

@@ -137,7 +137,7 @@ async def test_a_new_operation_appears_in_routes_roles_metrics_docs_and_openapi(
 
     monkeypatch.setattr(tables, "OPERATIONS", toy_table)
     row = next(line for line in tables.operations("lock") if "/lock/echo" in line)
-    assert row == "| `POST /lock/echo`, `POST /lock/parrot` | Echoes the text. Role `admin`. | `text` | `text` |"
+    assert row == "| `POST /lock/echo`, `POST /lock/parrot`: Echoes the text. Role `admin`. | `text` | `text` |"
     described = openapi.document(toy_table)["paths"]["/lock/echo"]["post"]
     assert (described["summary"], described["x-role"]) == ("Echoes the text.", "admin")
 
