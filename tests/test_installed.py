@@ -191,7 +191,7 @@ def test_the_command_has_the_subcommands_of_the_installed_packages(library, both
     assert run(*strict, "-c", "import mufakat, mufakat.sync; print(mufakat.connect('a:1').name)", cwd=library)
     assert "--ttl" in run(*strict, "bin/mufakat", "lock", "run", "--help", cwd=library)
     assert "lock  " in run("bin/mufakat", "--help", cwd=library)
-    with pytest.raises(ReleaseError, match=r"(?s)exit code 2:.*`up`.*pip install mufakat-server"):
+    with pytest.raises(ReleaseError, match=r"(?s)exit code 2:.*`up`.*mufakat-server.*pip install \."):
         run("bin/mufakat", "up", cwd=library)
 
     printed = run("bin/mufakat", "--help", cwd=both) + "\n" + run("bin/mufakat", "--version", cwd=both)

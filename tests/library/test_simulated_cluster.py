@@ -241,7 +241,7 @@ def test_using_a_closed_simulation_suggests_a_yield_fixture():
 def test_missing_dependency_error_shows_the_install_command(missing):
     program = f"import sys, mufakat.testing\nsys.modules[{missing!r}] = None\nmufakat.testing.simulated_cluster()"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert run.stderr.splitlines()[-1].endswith("-m pip install 'mufakat-server[world]'`.")
+    assert run.stderr.splitlines()[-1].endswith("-m pip install .`")
 
 
 def test_sync_client_in_a_simulation_suggests_the_asyncio_client(nodes):

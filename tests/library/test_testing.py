@@ -114,7 +114,7 @@ def test_node_that_exits_at_startup_reports_the_reason(monkeypatch):
 def test_missing_server_package_error_shows_the_install_command(monkeypatch):
     monkeypatch.setattr(mufakat.testing, "SERVER", "mufakat-nowhere")
 
-    with pytest.raises(ClusterFailed, match="-m pip install mufakat-nowhere"), mufakat.testing.cluster():
+    with pytest.raises(ClusterFailed, match=r"mufakat-nowhere.*-m pip install \."), mufakat.testing.cluster():
         pass
 
 

@@ -1,4 +1,4 @@
-"""A Celery broker transport: `pip install mufakat[celery]`.
+"""A Celery broker transport. In a clone: `pip install './clients/python[celery]'`.
 
     import mufakat.celery
 

@@ -1,4 +1,4 @@
-"""A broker and a result backend for taskiq: `pip install mufakat[taskiq]`.
+"""A broker and a result backend for taskiq. In a clone: `pip install './clients/python[taskiq]'`.
 
     broker = MufakatBroker("http://a:8000,http://b:8000").with_result_backend(
         MufakatResultBackend("http://a:8000,http://b:8000")

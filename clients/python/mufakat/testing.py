@@ -420,18 +420,22 @@ def simulated_cluster(
         now: the virtual start time. A naive value uses this host's time zone. The default is 2026-01-01 00:00 UTC.
 
     Raises:
-        ClusterFailed: `mufakat-server[world]` is not installed, or an event loop is already running. Also raised at
+        ClusterFailed: `mufakat-server` is not installed, or an event loop is already running. Also raised at
             the end of the `with` block if there was a failure that no call of `run` has reported.
     """
     try:
         (found,) = metadata.entry_points(group="mufakat.testing", name="simulated_cluster")
         open_cluster: Callable[..., AbstractContextManager[SimulatedCluster]] = found.load()
     except (ValueError, ImportError) as error:
-        raise ClusterFailed(
-            f"A simulated cluster needs the server distribution with its extra `world`: "
-            f"`{sys.executable} -m pip install '{SERVER}[world]'`."
-        ) from error
+        raise ClusterFailed(_server_missing("A simulated cluster")) from error
     return open_cluster(nodes, seed, now)
+
+
+def _server_missing(subject: str) -> str:
+    return (
+        f"{subject} needs the package {SERVER}. "
+        f"In a clone of the Mufakat repository, run `{sys.executable} -m pip install .`"
+    )
 
 
 def _command() -> Path:
@@ -441,10 +445,7 @@ def _command() -> Path:
     path = Path(sysconfig.get_path("scripts"), "mufakat")
     # Check for the server package too. The library alone also installs a `mufakat` program, which cannot run nodes.
     if not any(metadata.distributions(name=SERVER)) or not path.is_file():
-        raise ClusterFailed(
-            f"A cluster for tests needs the server distribution installed for {sys.executable}: "
-            f"`{sys.executable} -m pip install {SERVER}`."
-        )
+        raise ClusterFailed(_server_missing("A cluster for tests"))
     return path
 
 

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, cast
 import click
 
 from mufakat_cli import COMMANDS
-from mufakat_cli.errors import CommandFailed
+from mufakat_cli.errors import SERVER_HINT, CommandFailed
 
 #: Entry point group in which the server package registers its commands, as one click group.
 GROUP = "mufakat.commands"
@@ -32,7 +32,7 @@ _FOREIGN_NAMES = {
 }  # fmt: skip
 
 _SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
-_SERVER = "The cluster commands (up, serve and more) require the server package: pip install mufakat-server"
+_SERVER = f"The cluster commands (up, serve and more) require {SERVER_HINT}"
 
 
 def installed_server() -> click.Group | None:

@@ -13,7 +13,7 @@ import click
 
 from mufakat_cli.advice import advice
 from mufakat_cli.connection import GROUP, Cluster, with_cluster_and_json
-from mufakat_cli.errors import CommandFailed
+from mufakat_cli.errors import SERVER_HINT, CommandFailed
 from mufakat_cli.output import visible
 
 if TYPE_CHECKING:
@@ -83,4 +83,4 @@ def _examine() -> "Callable[[Path], list[Finding]]":
     for each in entry_points(group=GROUP, name="examine"):
         found: Callable[[Path], list[Finding]] = each.load()
         return found
-    raise CommandFailed("Checking a data directory requires the server package: pip install mufakat-server")
+    raise CommandFailed(f"Checking a data directory requires {SERVER_HINT}")

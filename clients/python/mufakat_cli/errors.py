@@ -21,6 +21,9 @@ from mufakat_cli.output import visible
 
 TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
 
+#: Mufakat is not on PyPI, so this hint must not install a package by its name.
+SERVER_HINT = "the package mufakat-server. In a clone of the Mufakat repository, run `pip install .`"
+
 
 class CommandFailed(click.ClickException):
     """The command failed.
