@@ -1,17 +1,15 @@
-"""Tests the examples in the user guides that need no cluster: curl calls, SQL statements and error messages.
+"""Tests the examples in the user guides that need no cluster: install commands, SQL statements and error messages.
 
 tests/cluster/test_doc_examples.py runs the shell examples, and tests/powershell/ runs the PowerShell examples.
 """
 
 import ast
-import json
 import re
-import shlex
 import sqlite3
+import tomllib
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -20,37 +18,30 @@ from tests.helpers import code_blocks
 ROOT = Path(__file__).parent.parent
 
 
-def by_curl(page: str) -> Iterator[tuple[str, str, Any]]:
-    """Yields the method, the port with the path, and the body of each curl example. The port may be `*`."""
-    for command in re.findall(r"curl -s [^;\n]+", "".join(code_blocks(page, "sh"))):
-        words = shlex.split(command)
-        (address,) = (word for word in words if word.startswith("http://"))
-        body = json.loads(words[words.index("-d") + 1]) if "-d" in words else {}
-        method = "POST" if body or "-X" in words else "GET"
-        yield method, address.removeprefix("http://127.0.0.1:").replace("$port", "*"), body
-
-
 def test_the_indonesian_quickstart_has_the_same_examples():
     for language in ("sh", "json"):
         assert code_blocks("quickstart.md", language) == code_blocks("quickstart-id.md", language)
 
 
-def test_every_curl_call_of_the_readme_is_also_in_the_quickstart():
-    """The quickstart's examples are run by a test, so this covers the README too."""
-    calls = {repr(call).replace("PUT THE ID HERE", "MSG_ID") for call in by_curl("../README.md")}
+def test_the_installation_page_names_the_folder_and_the_extras_of_the_library():
+    """tests/test_installed.py runs these kinds of installation."""
+    commands = "".join(code_blocks("installation.md", "sh"))
+    (folder,) = {*re.findall(r"(?:subdirectory=|\./)([\w/]+)", commands)}
+    project = tomllib.loads((ROOT / folder / "pyproject.toml").read_text("utf-8"))["project"]
 
-    assert len(calls) == 8
-    assert calls <= {repr(call) for call in by_curl("quickstart.md")}
+    assert "mufakat" == project["name"]
+    assert [extra for extra in project["optional-dependencies"] if extra not in commands] == []
 
 
 def test_each_page_uses_its_own_queue_names():
     """Readers try several pages on the same cluster, and must not find messages from an earlier page."""
     used = []
-    for page in ("../README.md", "queues.md", "python-library.md", "recipes.md"):
+    for page in ("../README.md", "quickstart.md", "queues.md", "python-library.md", "recipes.md"):
         programs = "".join(code_blocks(page, "sh") + code_blocks(page, "python"))
-        used += {*re.findall(r"""(?:queue/push '{"queue": "|\.queue\("|queue send )(\w+)""", programs)}
+        names = {*re.findall(r"""(?:queue/push '{"queue": "|\.queue\("|queue send )(\w+)""", programs)}
+        assert names, page
+        used += names
 
-    assert len(used) > 10
     assert sorted({*used}) == sorted(used)
 
 
@@ -97,6 +88,12 @@ def texts() -> str:
                 elif isinstance(node, ast.Constant) and isinstance(node.value, str):
                     found.append(node.value)
     return "\n".join(" ".join(text.split()) for text in found)
+
+
+@pytest.mark.long
+def test_no_message_or_docstring_installs_mufakat_from_pypi():
+    """Mufakat is not published there, so such a command would fail or install a stranger's package."""
+    assert re.findall(r"pip install ['\"]?mufakat.*", texts()) == []
 
 
 def explained(page: str) -> Iterator[str]:

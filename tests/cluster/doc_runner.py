@@ -109,7 +109,7 @@ class DocRunner:
                 if shown:
                     told += answers_in(text)
                     self._known.update({field.upper(): str(value) for each in told for field, value in each.items()})
-                elif node := re.search(r"^(\w+) stays down", text, re.MULTILINE):
+                if node := re.search(r"^(\w+) stays down", text, re.MULTILINE):
                     self._known["NODE"] = node[1]
             alike = len(shown) == len(told) and all(map(is_like, shown, told))
             assert alike, "\n".join([f"{page} says otherwise:", *commands, *map(json.dumps, told)])
@@ -139,10 +139,11 @@ class DocRunner:
 
 
 @contextmanager
-def shell_for_make(home: Path, offset: int) -> Iterator[DocRunner]:
-    """Yields a shell in which `make up` starts three nodes. They start faster than nine, and respond the same."""
-    environ = {"MUFAKAT_HOME": str(home), "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
-    ports = {f"8{service}0{place}": str(8001 + offset + place) for service in range(3) for place in range(3)}
+def shell_for_make(home: Path, offset: int, topology: str = "combined") -> Iterator[DocRunner]:
+    """Yields a shell in which `make up` starts a cluster. Three nodes start faster than nine, and respond alike."""
+    environ = {"MUFAKAT_HOME": str(home), "TOPOLOGY": topology, "MODE": "local", "PORT_OFFSET": str(offset)}
+    firsts = (8001, 8001, 8001) if topology == "combined" else (8000, 8100, 8200)
+    ports = {f"8{group}0{place}": str(firsts[group] + offset + place) for group in range(3) for place in range(3)}
     try:
         with DocRunner({"PATH": os.environ["PATH"], **environ}, ports) as reader:
             yield reader

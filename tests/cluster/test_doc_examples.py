@@ -1,11 +1,13 @@
-"""Runs the examples of the quickstart and the guides on a cluster started by `make up`."""
+"""Runs the examples of the README, the quickstart and the guides on a cluster started by `make up`."""
 
+import re
 from collections.abc import Iterator
 
 import pytest
 
 from tests.cluster.doc_runner import DocRunner, shell_for_make
 from tests.cluster.tools import free_port_offset
+from tests.helpers import code_blocks
 
 pytestmark = pytest.mark.cluster
 
@@ -21,3 +23,31 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
 @pytest.mark.parametrize("page", ["locks.md", "queues.md", "cache.md", "quickstart.md"])
 def test_page_examples_produce_the_documented_output(page, reader):
     reader.read(page)
+
+
+def pattern_of(shown: str) -> str:
+    """Returns a regular expression for documented output. Numbers may differ, and `...` stands for any lines."""
+    parts = (re.sub(r"\d+", r"\\d+", re.escape(part)) for part in shown.split("...\n"))
+    return r"(?:.*\n)*".join(parts)
+
+
+@pytest.mark.long
+def test_readme_session_survives_the_death_of_any_node(tmp_path):
+    """The session kills the node that happens to lead. The test then repeats the read without each cache node."""
+    (session,) = code_blocks("../README.md", "console")
+    steps = [step.split("\n", 1) for step in session.split("$ ")[1:]]
+    read, value = steps[-1]
+
+    with shell_for_make(tmp_path, free_port_offset("separated"), "separated") as reader:
+        transcript = ""
+        for command, shown in steps:
+            printed = reader.type(command)
+            assert re.fullmatch(pattern_of(shown), printed), printed
+            transcript += printed
+
+        (restart,) = re.findall(r"stays down until `(.+)`", transcript)
+        reader.type(restart)
+        for node in ("cache1", "cache2", "cache3"):
+            reader.type(f".venv/bin/mufakat kill {node}")
+            assert value == reader.type(read)
+            reader.type(f".venv/bin/mufakat start {node}")

@@ -41,7 +41,7 @@ combined = pytest.mark.parametrize("cluster", ["combined"], indirect=True)
 
 
 def test_every_page_with_powershell_has_a_test_here():
-    assert {"README.md", "quickstart-windows.md", "powershell.md", "http-clients.md", "cli.md"} == {*PAGES}
+    assert {"README.md", "quickstart-windows.md", "http-clients.md", "cli.md"} == {*PAGES}
 
 
 def test_quickstart_prints_what_it_shows(cluster, tmp_path):
@@ -53,18 +53,10 @@ def test_quickstart_prints_what_it_shows(cluster, tmp_path):
     check_printed(shown.replace("node2", leader), printed)
 
 
-@pytest.mark.parametrize(("cluster", "section"), [("separated", 1), ("combined", 2)], indirect=["cluster"])
-def test_powershell_page_prints_what_it_shows(cluster, section, tmp_path):
-    sections = PAGES["powershell.md"].split("\n## Three nodes")
-    script, shown = blocks_in(sections[0] + sections[section])
-
-    check_printed(shown, paste(script, tmp_path, cluster))
-
-
-def test_readme_prints_each_response(cluster, tmp_path):
+def test_readme_example_takes_a_lock(cluster, tmp_path):
     printed = paste(blocks_in(PAGES["README.md"])[0], tmp_path, cluster)
 
-    assert ["token", "msg_id", "version"] == re.findall(r'^Content +: \{"ok":true,"(\w+)', printed, re.M), printed
+    assert re.search(r"True +\d+ +exclusive", printed), printed
 
 
 def test_stream_example_prints_the_greeting_and_the_response(cluster, tmp_path):
