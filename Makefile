@@ -14,8 +14,6 @@ BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-run
 DEV := $(VENV)/.installed-dev
 BENCH := $(VENV)/.installed-bench
-# Type checkers and editors ignore `__path__`, so they find the packages through these links. Python does not use them.
-LINKS := mufakat_server/common mufakat_server/raft mufakat_server/services
 
 # Third-party packages are installed only as wheels with locked hashes, because a source build would download unlocked
 # tools. The build tools for our own packages are locked, so that step needs no network.
@@ -100,7 +98,7 @@ test-nightly: $(DEV)  ## run what is too slow for .ci/run: more tests, the Docke
 	@$(BIN)/python -m tests.simulation --core --seed 201 --seeds 800
 	@$(BIN)/python -m tests.simulation --seed 21 --seeds 180
 	@$(BIN)/python -m tests.simulation --transactions --seed 21 --seeds 480
-	@$(BIN)/python -m tests.services.redis.lua_fuzz --seed 500 --scripts 20000
+	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000
 	@$(MAKE) --no-print-directory --jobs 1 test-docker sim-selftest sim-shell-selftest
 
 test-all:  ## run test, test-long and test-nightly
@@ -116,9 +114,9 @@ test-redis: $(DEV) $(REDIS_7_4)/bin/redis-server  ## compare with Redis 7.4 from
 	@TEST_REDIS_7_4=$(REDIS_7_4)/bin/redis-server $(PYTEST) -m "not docker" \
 		$$(grep -rl --include 'test_*.py' needs_redis_7_4 tests)
 
-lint: $(DEV) | $(LINKS)  ## check the style and the types
+lint: $(DEV)  ## check the style and the types
 	$(BIN)/ruff check .
-	$(BIN)/mypy mufakat_server docker/monitoring docker/release clients/python/mufakat clients/python/mufakat_cli \
+	$(BIN)/mypy mufakat_server docker/monitoring release clients/python/mufakat clients/python/mufakat_cli \
 		clients/python/examples/jobs bench
 
 docs: $(DEV)  ## update the generated parts of the docs and build the site in build/site
@@ -157,13 +155,13 @@ sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core and count the se
 	@$(BIN)/python -m tests.simulation --selftest
 
 fuzz-stream: $(DEV)  ## send random frames to a node's stream: FRAMES=n SEED=n
-	@$(BIN)/python -m tests.services.stream.frames --frames $(or $(FRAMES),20000) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.services.protocols.http.stream.frames --frames $(or $(FRAMES),20000) $(if $(SEED),--seed $(SEED))
 
 fuzz-http: $(DEV)  ## send requests generated from /openapi.json for ten minutes: SECONDS=n SEED=n
-	@$(BIN)/python -m tests.services.openapi.run --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.services.protocols.http.openapi.run --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 
 fuzz-lua: $(DEV)  ## run generated Lua scripts and check that none ends its process: SCRIPTS=n SEED=first
-	@$(BIN)/python -m tests.services.redis.lua_fuzz $(if $(SCRIPTS),--scripts $(SCRIPTS)) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz $(if $(SCRIPTS),--scripts $(SCRIPTS)) $(if $(SEED),--seed $(SEED))
 
 bench: $(DEV)  ## run all scenarios (under ten minutes): ONLY=scenario SECONDS=per measurement
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
@@ -243,8 +241,8 @@ base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docke
 
 # The first call rejects a wrong request before an engine is started.
 release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS=skip only rehearses it
-	@$(BIN)/python -m docker.release --tests "$(or $(TESTS),run)" --check "$(VERSION)"
-	@docker/with-engine.sh $(BIN)/python -m docker.release --tests "$(or $(TESTS),run)" "$(VERSION)"
+	@$(BIN)/python -m release --tests "$(or $(TESTS),run)" --check "$(VERSION)"
+	@docker/with-engine.sh $(BIN)/python -m release --tests "$(or $(TESTS),run)" "$(VERSION)"
 
 lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRADE=package also upgrades
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file requirements/dev.txt \
@@ -255,14 +253,11 @@ lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRA
 		--output-file requirements/bench.txt $(if $(UPGRADE),--upgrade)
 
 clean:  ## delete the installed packages and keep the cluster's data
-	rm -rf $(VENV) $(LINKS) *.egg-info
+	rm -rf $(VENV) *.egg-info
 
 $(REDIS_7_4)/bin/redis-server:
 	@echo "Installing Redis 7.4 with $(MAMBA)."
 	@$(MAMBA) create --yes --quiet --prefix $(REDIS_7_4) --override-channels --channel conda-forge redis-server=7.4
-
-$(LINKS):
-	@ln -s ../$(@F) $@
 
 $(BIN)/python:
 	@test -n "$(PYTHON)" || { echo "No python3 was found. Install Python 3.11 or newer, or set PYTHON=/path/to/it."; exit 1; }

@@ -18,7 +18,7 @@ from bench.results import Point, recording
 from bench.scenarios import SCENARIOS, Scenario
 from bench.systems.baseline import Floor
 from bench.systems.mufakat import Mufakat
-from mufakat_server.common.runtime import run
+from mufakat_server.common.system.runtime import run
 
 
 async def bench(scenarios: Sequence[Scenario], seconds: float) -> int:

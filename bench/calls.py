@@ -5,8 +5,8 @@
 Three nodes run in the simulation (`services.simulation`), so the counts are the same in every run and on every host.
 Functions of this project and of packages such as aiohttp count when a node runs them. The standard library is
 excluded because the simulation also calls it. If a commit is given, its counts are printed for comparison.
-tests/test_calls.py checks the counts against `CEILINGS`, except for the BullMQ job, which needs Node.js and Redis.
-Lua code and compiled code do not count.
+tests/bench/test_calls.py checks the counts against `CEILINGS`, except for the BullMQ job, which needs Node.js and
+Redis. Lua code and compiled code do not count.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ from unittest.mock import patch
 from bench.checkout import HERE, code_path, programs, temporary_worktree
 from bench.systems import bullmq, redis
 from bench.systems.programs import Missing
+from mufakat_server.services.base.replicated.envelope import Command, propose
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.replicated.envelope import Command, propose
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.world import CLIENT_PORT, World, mufakat_world
 

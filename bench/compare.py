@@ -22,7 +22,7 @@ from bench.report import spread
 from bench.scenarios import PEER_USERS, Case
 from bench.systems.mufakat import GROUPS, Mufakat
 from bench.users import Address
-from mufakat_server.common.runtime import run
+from mufakat_server.common.system.runtime import run
 
 #: Relative differences below this value are not reported as regressions.
 SMALL = 0.03

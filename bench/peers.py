@@ -22,7 +22,7 @@ from bench.systems.programs import Missing
 from bench.systems.rabbitmq import RabbitMQ
 from bench.systems.redis import Redis
 from bench.users import Refused
-from mufakat_server.common.runtime import run
+from mufakat_server.common.system.runtime import run
 
 NODES = 3
 PEERS = (Etcd(), Redis(replicated=False), Redis(replicated=True), RabbitMQ())

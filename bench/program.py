@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
-from mufakat_server.common.descriptors import raise_limit
+from mufakat_server.common.system.descriptors import raise_limit
 
 
 def interrupt_on_signals() -> None:

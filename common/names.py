@@ -13,8 +13,8 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.logs import SparseLog, get_logger
+from .api_error import bad_request
+from .telemetry.logs import SparseLog, get_logger
 
 #: Default maximum length of a name, in UTF-8 bytes.
 NAME_BYTES_MAX = 256

@@ -30,7 +30,7 @@ myst_heading_anchors = 4
 
 html_theme = "furo"
 html_title = "Mufakat"
-html_favicon = html_logo = "../services/web/page/logo.svg"
+html_favicon = html_logo = "../services/protocols/web/page/logo.svg"
 html_theme_options = {
     "light_css_variables": {"color-brand-primary": "#0b6e78", "color-brand-content": "#0b6e78"},
     "dark_css_variables": {"color-brand-primary": "#5cc8d2", "color-brand-content": "#5cc8d2"},

@@ -30,18 +30,18 @@ from msgspec.inspect import (
     type_info,
 )
 
-import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands.
-from mufakat_server.common.config import SETTINGS, Setting
+import mufakat_server.services.protocols.redis.commands  # noqa: F401  # Registers the commands.
 from mufakat_server.common.names import has_alias
-from mufakat_server.services.api.answers import NotDone, NotKept
-from mufakat_server.services.api.errors import READ, REFUSALS
-from mufakat_server.services.api.operation import GET, Kind, Operation, Text, default_role
+from mufakat_server.common.settings.config import SETTINGS, Setting
+from mufakat_server.services.base.api.answers import NotDone, NotKept
+from mufakat_server.services.base.api.errors import READ, REFUSALS
+from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text, default_role
 from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIONS
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
-from mufakat_server.services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS, FixedLimit
-from mufakat_server.services.redis.table import COMMANDS
+from mufakat_server.services.protocols.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
+from mufakat_server.services.protocols.redis.table import COMMANDS
 
 FOLDER = Path(__file__).resolve().parent
 #: Pages that contain generated tables.

@@ -9,8 +9,8 @@ from collections.abc import Callable, Container
 from math import inf
 from typing import Any
 
-from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
-from mufakat_server.raft.state_machine import ApplyContext, StateMachine
+from .core.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from .state_machine import ApplyContext, StateMachine
 
 #: If applying an entry takes longer than this, `on_slow` is called. Applying blocks the event loop, and a leader
 #: steps down if it is blocked for 0.2 s (half of the default election timeout).

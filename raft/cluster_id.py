@@ -13,8 +13,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from mufakat_server.common.logs import SparseLog, get_logger
-from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX, parse_cluster_id
+from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX, parse_cluster_id
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 
 #: Pause before retrying a failed write of the id.
 KEEP_SECONDS = 1.0

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from mufakat_server.raft.core.config import CoreConfig
-from mufakat_server.raft.core.types import NodeId
+from .core.config import CoreConfig
+from .core.types import NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,7 +21,7 @@ class NodeConfig:
     leader_wait_ms: int = 1500
     #: Maximum time that a request waits for its outcome.
     request_timeout_ms: int = 1800
-    #: For a request with a deadline, both times may grow up to this value (`raft.deadlines`).
+    #: For a request with a deadline, both times may grow up to this value (`raft.requests.deadlines`).
     request_timeout_limit_ms: int = 30_000
     #: Limits on the number and total memory of this node's unfinished commands. If no other command is pending, one
     #: command may exceed the byte limit.

@@ -18,11 +18,12 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from mufakat_server.common.runtime import settle
+from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.threads import SYSTEM_THREADS, Queue, Threads
-from mufakat_server.raft.core.ready import Persist
-from mufakat_server.raft.core.types import Index, SnapshotMeta
-from mufakat_server.raft.storage import DiskFull, Storage
+
+from .core.ready import Persist
+from .core.types import Index, SnapshotMeta
+from .storage import DiskFull, Storage
 
 Result = TypeVar("Result")
 

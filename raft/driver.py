@@ -18,20 +18,21 @@ from random import Random
 from typing import Any
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.raft.applier import Applier
-from mufakat_server.raft.core.errors import ProposalRefused
-from mufakat_server.raft.core.messages import ReadIndex
-from mufakat_server.raft.core.progress import NOTIFY_MS
-from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.ready import EMPTY_READY, Persist, Ready
-from mufakat_server.raft.core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
-from mufakat_server.raft.deadlines import Deadlines
-from mufakat_server.raft.errors import NoQuorum, RaftError
-from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage
-from mufakat_server.raft.proposals import Proposals
-from mufakat_server.raft.read_index import ReadIndexClient
-from mufakat_server.raft.state_machine import StateMachine
-from mufakat_server.raft.withheld import Publisher, ReleaseWaits, Withheld
+
+from .applier import Applier
+from .core.errors import ProposalRefused
+from .core.messages import ReadIndex
+from .core.progress import NOTIFY_MS
+from .core.raft import RaftCore
+from .core.ready import EMPTY_READY, Persist, Ready
+from .core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
+from .errors import NoQuorum, RaftError
+from .peer_messages import Forward, ForwardReply, PeerMessage
+from .requests.deadlines import Deadlines
+from .requests.proposals import Proposals
+from .requests.read_index import ReadIndexClient
+from .requests.withheld_responses import Publisher, ReleaseWaits, Withheld
+from .state_machine import StateMachine
 
 #: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
 RESTORED_TOPIC = "raft.restored"

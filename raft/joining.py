@@ -43,21 +43,22 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mufakat_server.common.clock import wall_us
-from mufakat_server.common.logs import get_logger
 from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.timers import aligned
-from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from mufakat_server.raft.core.quorum import quorum_size
-from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NO_NODE, Configuration, HardState, Index, NodeId, Role, Term
-from mufakat_server.raft.group_identity import ANY_LIFE, described_life, given_life, is_life, may_be_the_same
-from mufakat_server.raft.membership import ADD, BIND
-from mufakat_server.raft.peer_messages import MemberChange
-from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
-from mufakat_server.raft.storage import Recovered
+
+from .core.errors import ConfigurationBusy, ConfigurationRefused
+from .core.quorum import quorum_size
+from .core.raft import RaftCore
+from .core.types import NO_NODE, Configuration, HardState, Index, NodeId, Role, Term
+from .group_identity import ANY_LIFE, described_life, given_life, is_life, may_be_the_same
+from .membership import ADD, BIND
+from .peer_messages import MemberChange
+from .state_machine import FIRST_VERSION, VERSION_0
+from .storage import Recovered
 
 if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+    from .node import RaftNode
 
 #: Pause between rounds of join requests while this node is empty or its id is not bound yet.
 ASK_SECONDS = 0.1

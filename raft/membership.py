@@ -14,16 +14,17 @@ import asyncio
 from collections.abc import Mapping
 from typing import Protocol
 
-from mufakat_server.common.logs import get_logger
-from mufakat_server.raft.config import NodeConfig
-from mufakat_server.raft.core import voter_liveness
-from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
-from mufakat_server.raft.core.membership import changed, with_member_details
-from mufakat_server.raft.core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
-from mufakat_server.raft.errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
-from mufakat_server.raft.node_view import NodeView
-from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply, Transport
-from mufakat_server.raft.versions import Versions
+from mufakat_server.common.telemetry.logs import get_logger
+
+from .config import NodeConfig
+from .core import voter_liveness
+from .core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
+from .core.membership import changed, with_member_details
+from .core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
+from .errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
+from .node_view import NodeView
+from .peer_messages import MemberChange, MemberChangeReply, Transport
+from .versions import Versions
 
 #: Time limit for a change, including the leadership transfer if the leader is removed.
 CHANGE_SECONDS_MAX = 8.0

@@ -16,33 +16,34 @@ from random import Random
 from typing import Any
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.raft.alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
-from mufakat_server.raft.config import NodeConfig
-from mufakat_server.raft.core import leases
-from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, Message
-from mufakat_server.raft.core.ready import Persist
-from mufakat_server.raft.core.types import Configuration, Index, NodeId, Role, Term
-from mufakat_server.raft.disk import DiskQueue
-from mufakat_server.raft.driver import Driver
-from mufakat_server.raft.election_history import ElectionRecords
-from mufakat_server.raft.errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
-from mufakat_server.raft.flow_control import SMALL_BYTES_MAX, LargeCommands
-from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE
-from mufakat_server.raft.loading import Loading, recovered_core
-from mufakat_server.raft.membership import Membership, hand_over
-from mufakat_server.raft.peer_messages import Beacon, PeerMessage, Transport
-from mufakat_server.raft.posts import Posts
-from mufakat_server.raft.proposals import Proposal
-from mufakat_server.raft.pulse import Pulse
-from mufakat_server.raft.queries import Queries
-from mufakat_server.raft.snapshotter import Snapshotter
-from mufakat_server.raft.startup_read import StartupRead
-from mufakat_server.raft.state_log import StateLog
-from mufakat_server.raft.state_machine import StateMachine
-from mufakat_server.raft.status import NodeStatus, why_no_leader
-from mufakat_server.raft.storage import Recovered, Storage
-from mufakat_server.raft.transport.limits import COMMAND_BYTES_MAX, check_limits
-from mufakat_server.raft.versions import Versions
+
+from .alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
+from .config import NodeConfig
+from .core import leases
+from .core.messages import AppendEntriesReply, InstallSnapshot, Message
+from .core.ready import Persist
+from .core.types import Configuration, Index, NodeId, Role, Term
+from .disk import DiskQueue
+from .driver import Driver
+from .errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
+from .group_identity import ANY_LIFE, UNKNOWN_LIFE
+from .membership import Membership, hand_over
+from .message_limits import COMMAND_BYTES_MAX, check_limits
+from .peer_messages import Beacon, PeerMessage, Transport
+from .posts import Posts
+from .pulse import Pulse
+from .queries import Queries
+from .reporting.election_history import ElectionRecords
+from .reporting.state_log import StateLog
+from .reporting.status import NodeStatus, why_no_leader
+from .requests.flow_control import SMALL_BYTES_MAX, LargeCommands
+from .requests.proposals import Proposal
+from .requests.startup_read import StartupRead
+from .snapshots.loading import Loading, recovered_core
+from .snapshots.snapshotter import Snapshotter
+from .state_machine import StateMachine
+from .storage import Recovered, Storage
+from .versions import Versions
 
 #: Event topic for `subscribe`: this node stops accepting requests. The body is the error that new requests get.
 CLOSED_TOPIC = "raft.closed"
@@ -161,13 +162,14 @@ class RaftNode(Driver):
     ) -> Coroutine[Any, Any, Any]:
         """Proposes `command`. Returns a coroutine that yields the result after this node has applied the command.
 
-        Commands are queued in call order, except that others may overtake a large command (`raft.flow_control`).
+        Commands are queued in call order, except that others may overtake a large command
+        (`raft.requests.flow_control`).
 
         Args:
             is_cleanup: the command cleans up after a disconnected client, so a stopping node still accepts it.
             on_undelivered: called with the result if the awaiting task was cancelled but the command was executed.
-            shares: the command may share a log entry with other commands (`raft.proposals`).
-            deadline_ms: the client waits until this time (`raft.deadlines`).
+            shares: the command may share a log entry with other commands (`raft.requests.proposals`).
+            deadline_ms: the client waits until this time (`raft.requests.deadlines`).
             skip_large_wait: the command does not wait for earlier large commands.
 
         Raises:

@@ -4,10 +4,10 @@ A component that needs more of the node's attributes extends `NodeView` in its o
 from collections.abc import Callable
 from typing import Protocol
 
-from mufakat_server.raft.applier import Applier
-from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.errors import RaftError
+from .applier import Applier
+from .core.raft import RaftCore
+from .core.types import NodeId
+from .errors import RaftError
 
 
 class NodeView(Protocol):

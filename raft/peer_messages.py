@@ -1,13 +1,13 @@
 """Defines the peer messages that the Raft algorithm (the *core*) does not handle: forwarded commands, snapshot chunks
-and membership changes. `raft.transport.codec` has the encoding, and `raft.transport.limits` the size limits."""
+and membership changes. `raft.transport.codec` has the encoding, and `raft.message_limits` the size limits."""
 
 from dataclasses import dataclass
 from typing import Protocol, final
 
 from msgspec import Struct
 
-from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
-from mufakat_server.raft.core.types import Index, NodeId, Term
+from .core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
+from .core.types import Index, NodeId, Term
 
 #: Maximum commands and bytes in one `Forward`. A single larger command is sent alone. The limit is low because, on
 #: a slow link, a large message delays all of its commands and the messages of other groups.

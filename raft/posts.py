@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Callable
 
-from mufakat_server.common.runtime import settle
-from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshotReply, Message, RequestVoteReply
-from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.common.system.runtime import settle
+
+from .core.messages import AppendEntriesReply, InstallSnapshotReply, Message, RequestVoteReply
+from .core.types import NodeId
+from .peer_messages import PeerMessage
 
 
 class Posts:

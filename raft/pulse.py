@@ -7,7 +7,7 @@ message that a check sends shares its frame with the heartbeat or the reply.
 import asyncio
 from collections.abc import Callable
 
-from mufakat_server.common.runtime import settle
+from mufakat_server.common.system.runtime import settle
 
 #: The first turn after this interval is the next pulse. The interval ends between two heartbeats, so that turn is
 #: every fifth heartbeat despite jitter.

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from mufakat_server.raft.core.types import Index
+from .core.types import Index
 
 #: A Raft group's *log version* defines which commands its log may contain (`raft.versions`). A new group starts
 #: with this version. A node that reports no version is assumed to have this one.

@@ -14,10 +14,10 @@ that depends on it. This applies both to raising the version and to adding a nod
 
 from collections.abc import Callable
 
-from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from mufakat_server.raft.core.types import Index, NodeId, Role, Term
-from mufakat_server.raft.node_view import NodeView
-from mufakat_server.raft.state_machine import FIRST_VERSION
+from .core.errors import ConfigurationBusy, ConfigurationRefused
+from .core.types import Index, NodeId, Role, Term
+from .node_view import NodeView
+from .state_machine import FIRST_VERSION
 
 
 class Versions:

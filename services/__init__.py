@@ -1,1 +1,1 @@
-"""The services that run on top of Raft, and the process that hosts them."""
+"""The three services, the protocols in front of them, the node that hosts them, and the tools outside a node."""

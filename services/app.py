@@ -20,12 +20,12 @@ from typing import Any
 
 from aiohttp import web
 
-from mufakat_server.common.config import Settings, load_settings
-from mufakat_server.common.descriptors import ConnectionQuotas
-from mufakat_server.common.listener import ListenerRunner
-from mufakat_server.common.logs import get_logger
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.common.runtime import Tasks, measure_loop_lag
+from mufakat_server.common.net.listener import ListenerRunner
+from mufakat_server.common.settings.config import Settings, load_settings
+from mufakat_server.common.system.descriptors import ConnectionQuotas
+from mufakat_server.common.system.runtime import Tasks, measure_loop_lag
+from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
@@ -41,36 +41,36 @@ from mufakat_server.raft.transport.identity import Identity
 from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
-from mufakat_server.services.api.replicas import GroupNodes
+from mufakat_server.services.base.api.replicas import GroupNodes
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.damaged import DAMAGE_ERRORS, DamagedGroup
+from mufakat_server.services.base.node.data_watch import log_recovery, watch_data
+from mufakat_server.services.base.node.environment import SYSTEM, Environment
+from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE as CANNOT_LISTEN_CODE
+from mufakat_server.services.base.node.exit_reasons import describe
+from mufakat_server.services.base.node.leaderless import watch_leaderless
+from mufakat_server.services.base.node.slow_entries import time_entries
+from mufakat_server.services.base.node.start_gate import StartGate
+from mufakat_server.services.base.node.tls_setup import encryption, watch_certificates
+from mufakat_server.services.base.node.token_watch import TokenWatch
+from mufakat_server.services.base.node.versions import attach_versions, begin_version0, raise_versions, watch_versions
+from mufakat_server.services.base.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
+from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.cache import GROUP as CACHE
 from mufakat_server.services.cache.local.outages import Outages
-from mufakat_server.services.http.listeners import client_runner, connection_quotas, listen, peer_runner
-from mufakat_server.services.http.routes import CONTEXT
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
-from mufakat_server.services.node.data_watch import log_recovery, watch_data
-from mufakat_server.services.node.encryption import encryption, watch_certificates
-from mufakat_server.services.node.environment import SYSTEM, Environment
-from mufakat_server.services.node.exit_reasons import CANNOT_LISTEN_CODE as CANNOT_LISTEN_CODE
-from mufakat_server.services.node.exit_reasons import describe
-from mufakat_server.services.node.leaderless import watch_leaderless
-from mufakat_server.services.node.slow_entries import time_entries
-from mufakat_server.services.node.start_gate import StartGate
-from mufakat_server.services.node.token_watch import TokenWatch
-from mufakat_server.services.node.versions import attach_versions, begin_version0, raise_versions, watch_versions
-from mufakat_server.services.operations import scrape
+from mufakat_server.services.compat.detection import beginning_of
+from mufakat_server.services.operations import prometheus
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.history import record_history
 from mufakat_server.services.operations.limits import watch_limits
-from mufakat_server.services.operations.requests import Requests
+from mufakat_server.services.operations.request_metrics import Requests
 from mufakat_server.services.operations.status import is_alone
-from mufakat_server.services.process import OnFatal, Process
-from mufakat_server.services.redis.port import RedisPort
-from mufakat_server.services.redis.revoking import disconnect_revoked
-from mufakat_server.services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
-from mufakat_server.services.version import VERSION
-from mufakat_server.services.version0.detection import beginning_of
-from mufakat_server.services.web_app import STREAMS, application
+from mufakat_server.services.protocols.http.listeners import client_runner, connection_quotas, listen, peer_runner
+from mufakat_server.services.protocols.http.routes import CONTEXT
+from mufakat_server.services.protocols.redis.connection.revoking import disconnect_revoked
+from mufakat_server.services.protocols.redis.port import RedisPort
+from mufakat_server.services.server.process import OnFatal, Process
+from mufakat_server.services.server.web_app import STREAMS, application
 
 #: How long a stopping node waits for requests in progress.
 SHUTDOWN_TIMEOUT_S = 3.0
@@ -209,10 +209,10 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses them.
     await context.cluster.maybe_keep()
     context.nodes = nodes
-    scrape.watch_host(context)
-    scrape.watch_pauses(context)
-    scrape.watch_nodes(context.metrics, nodes)
-    scrape.watch_idempotency(context.metrics, nodes)
+    prometheus.watch_host(context)
+    prometheus.watch_pauses(context)
+    prometheus.watch_nodes(context.metrics, nodes)
+    prometheus.watch_idempotency(context.metrics, nodes)
     watch_limits(context)
     watch_versions(context.metrics, nodes)
     context.metrics.watch(Requests(context.metrics, OPERATIONS).scrape)
@@ -307,10 +307,10 @@ def _peers(
         {node_id: settings.address_of(node_id) for node_id in settings.cluster},
         on_failure=on_fatal,
         silence_ms=max(SILENCE_MS, settings.election_timeout_max_ms),
-        observers=scrape.link_observers(context.metrics),
+        observers=prometheus.link_observers(context.metrics),
         tls=None if context.encryption.peers is None else PeerTls(context.encryption.peers, settings.tls_optional),
     )
-    scrape.watch_links(context.metrics, peers.links)
+    prometheus.watch_links(context.metrics, peers.links)
     return peers
 
 

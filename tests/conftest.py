@@ -10,8 +10,8 @@ import pytest
 from aiohttp import web
 from hypothesis import HealthCheck, settings
 
-from mufakat_server.common import middleware
-from mufakat_server.services.api.errors import ALWAYS
+from mufakat_server.common.net import middleware
+from mufakat_server.services.base.api.errors import ALWAYS
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.cluster.tools import WORKER_VARIABLE
 

@@ -15,8 +15,8 @@ from typing import Any
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from mufakat_server.common.http_fast_path import Find
-from mufakat_server.common.listener import Limits, ListenerRunner
+from mufakat_server.common.net.http_fast_path import Find
+from mufakat_server.common.net.listener import Limits, ListenerRunner
 
 #: Polling interval of `eventually`, in seconds.
 POLL_SECONDS = 0.005

@@ -6,9 +6,11 @@ The tests parse the source with `ast` and import nothing. Module names are writt
 import ast
 import re
 import sys
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
@@ -21,23 +23,21 @@ SERVICES = ("lock", "queue", "cache")
 #: The layers from top to bottom. A package imports only packages of the lines below its own.
 LAYERS = (
     ("services.cli", "services.world"),
-    ("services.transfer",),
-    ("services.launcher", "services.simulation"),
-    ("services.app", "services.offline"),
-    ("services.process",),
-    ("services.web_app", "services.process_file", "services.last_run", "services.reading_progress"),
-    ("services.redis", "services.sqs"),
-    ("services.http",),
+    ("services.tools", "services.simulation"),
+    ("services.app",),
+    ("services.server",),
+    ("services.protocols",),
     ("services.operations",),
-    ("services.version0",),
+    ("services.compat",),
     ("services.lock", "services.queue", "services.cache"),
-    ("services.api",),
-    ("services.node",),
-    ("services.replicated", "services.version"),
+    ("services.base",),
     ("raft",),
     ("common",),
 )
+#: The subfolders of these services divide them by feature, and import each other. Their modules have no cycle.
+DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
 
+MODULES_PER_FOLDER_MAX = 30
 FUNCTION_LINES_MAX = 70
 MODULE_LINES_MAX = 500
 
@@ -51,7 +51,7 @@ CORE_MAY_IMPORT = (
 #: 77).
 IMPURE = ("aiohttp", "asyncio", "datetime", "os", "random", "secrets", "socket", "threading", "time", "uuid")
 #: Sources of nondeterminism, and the only module that may import each. The simulation replaces them through
-#: `services/node/environment.py`. A direct import would make a seed unrepeatable.
+#: `services/base/node/environment.py`. A direct import would make a seed unrepeatable.
 NONDETERMINISTIC = {
     "common.randomness": ("random", "secrets", "uuid", "os.urandom", "os.getrandom"),
     "common.clock": ("time.time", "time.time_ns", "datetime"),
@@ -61,8 +61,7 @@ NONDETERMINISTIC = {
 NO_SOURCE = {"random", "random.Random", "queue", "queue.Empty", "queue.Full"}
 #: Tools that run outside a node.
 NO_PART_OF_A_NODE = (
-    "services.launcher", "services.cli", "services.offline", "services.simulation.stdlib_patches",
-    "services.simulation.cluster", "services.transfer",
+    "services.tools", "services.cli", "services.simulation.stdlib_patches", "services.simulation.cluster",
 )  # fmt: skip
 
 
@@ -85,7 +84,14 @@ def all_modules() -> dict[str, Path]:
 
 @cache
 def tree(module: str) -> ast.Module:
-    return ast.parse(all_modules()[module].read_text("utf-8"))
+    """Parses a module, and makes its relative imports absolute."""
+    path = all_modules()[module]
+    root = ast.parse(path.read_text("utf-8"))
+    package = module if path.name == "__init__.py" else module.rpartition(".")[0]
+    for node in ast.walk(root):
+        if isinstance(node, ast.ImportFrom) and node.level:
+            node.module = resolve_name("." * node.level + (node.module or ""), package)
+    return root
 
 
 @cache
@@ -112,7 +118,6 @@ def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
             modules_by_name.update({alias.asname or alias.name: alias.name for alias in each.names})
             found.update(alias.name for alias in each.names)
         elif isinstance(each, ast.ImportFrom):
-            assert each.level == 0, "imports are absolute"
             found.update(f"{each.module}.{alias.name}" for alias in each.names)
     for each in nodes:
         if isinstance(each, ast.Attribute) and isinstance(each.value, ast.Name | ast.Attribute):
@@ -180,22 +185,26 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         modules_in("raft.core"), lambda name: not within(name, "raft.core", *CORE_MAY_IMPORT), names
     ),
     "only the application, import and export use the Redis protocol": (
-        modules_in(*PACKAGES, but=("services.redis", "services.app", "services.transfer")), is_in("services.redis"),
+        modules_in(*PACKAGES, but=("services.protocols.redis", "services.app", "services.tools.transfer")),
+        is_in("services.protocols.redis"),
         names,
     ),
     "the Redis protocol uses only the cache": (
-        modules_in("services.redis"), is_in("services.lock", "services.queue"), names
+        modules_in("services.protocols.redis"), is_in("services.lock", "services.queue"), names
     ),
     "operations do not import aiohttp": (
         modules_in(
             "services",
-            but=("services.http", "services.app", "services.web_app", "services.sqs.call", "services.sqs.route"),
+            but=(
+                "services.protocols.http", "services.app", "services.server.web_app", "services.protocols.sqs.call",
+                "services.protocols.sqs.route",
+            ),
         ),
         is_in("aiohttp"),
         names_at_runtime,
     ),
     "calls do not load aiohttp": (
-        modules_in("services.api", but=("services.api.other_nodes",)), is_in("aiohttp"), reached
+        modules_in("services.base.api", but=("services.base.api.other_nodes",)), is_in("aiohttp"), reached
     ),
     "core and storage do not load aiohttp": (modules_in("raft.core", "raft.storage"), is_in("aiohttp"), reached),
     "state machines are pure": (MACHINES, is_in(*IMPURE), reached),
@@ -224,7 +233,7 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
             "raft.disk": ("raft", "services.app"),
             "raft.transport": ("raft", "services.app"),
             **{
-                f"services.{service}.{part}": (f"services.{service}", "services.operations", "services.version0")
+                f"services.{service}.{part}": (f"services.{service}", "services.operations", "services.compat")
                 for service in SERVICES
                 for part in ("replicated.machine", "operations")
             },
@@ -255,6 +264,47 @@ def test_there_is_no_import_cycle():
     graph = {module: {*map(module_of, names(module))} - {module, ""} for module in all_modules()}
 
     assert find_cycle(graph) == []
+
+
+def test_the_folders_have_no_import_cycle():
+    """An import counts for the two entries, files or folders, of the deepest folder that contains both modules."""
+    graph = defaultdict(set)
+    for module in all_modules():
+        for used in {*map(module_of, names(module))} - {""}:
+            ours, theirs = module.split("."), used.split(".")
+            depth = sum(ours[:end] == theirs[:end] for end in range(1, min(len(ours), len(theirs)) + 1))
+            if depth < min(len(ours), len(theirs)) and ".".join(ours[:depth]) not in DIVIDED_BY_FEATURE:
+                graph[".".join(ours[: depth + 1])].add(".".join(theirs[: depth + 1]))
+
+    assert "services.protocols.http" in graph["services.protocols.sqs"]
+    assert find_cycle(graph) == []
+
+
+def test_no_folder_has_too_many_modules():
+    counts = Counter(path.parent for path in all_modules().values())
+
+    assert {folder: count for folder, count in counts.items() if count > MODULES_PER_FOLDER_MAX} == {}
+
+
+def component_of(module: str) -> list[str]:
+    """Returns the package within which imports are relative, such as `raft` or `services.protocols.redis`."""
+    parts = module.split(".")
+    if within(module, "services.base", "services.protocols", "services.tools"):
+        return parts[:3]
+    return parts[: 2 if parts[0] == "services" else 1]
+
+
+def test_imports_are_relative_exactly_within_a_component():
+    """An absolute import then always leads to a lower layer. An editor never sees one class under two names, through
+    a relative import and through a link in `mufakat_server/`. `python -m` may run `__main__` under a short name."""
+    wrong = [
+        f"{module}:{node.lineno}"
+        for module, node in walk(module for module in all_modules() if not module.endswith("__main__"))
+        if isinstance(node, ast.ImportFrom)
+        and bool(node.level) != (component_of(node.module.removeprefix("mufakat_server.")) == component_of(module))
+    ]
+
+    assert wrong == []
 
 
 @pytest.mark.parametrize("package", [package for layer in LAYERS for package in layer])
@@ -293,11 +343,13 @@ def test_a_node_has_no_unseeded_random_generator():
 #: An import of a server module without `mufakat_server.`. In a clone, it would load a second copy of the module.
 SHORT_IMPORT = re.compile(r"^\s*(from|import) (raft|common|services)\b[\w.]*( import |$)", re.MULTILINE)
 #: These files contain programs that use released names, or that have their own packages with these names.
-MAY_USE_SHORT_IMPORTS = ("tests/released/programs/", "tests/released/data/histories.py", "tests/test_installed.py")
+MAY_USE_SHORT_IMPORTS = (
+    "tests/released/programs/", "tests/released/data/histories.py", "tests/packaging/test_installed.py",
+)  # fmt: skip
 
 
 def test_server_modules_are_imported_by_their_full_name():
-    folders = (*PACKAGES, "bench", "clients", "docker", "docs", "tests")
+    folders = (*PACKAGES, "bench", "clients", "docker", "docs", "release", "tests")
     paths = {path.relative_to(ROOT).as_posix(): path for folder in folders for path in (ROOT / folder).rglob("*.py")}
 
     wrong = [name for name, path in paths.items() if SHORT_IMPORT.search(path.read_text("utf-8"))]
@@ -308,17 +360,18 @@ def test_server_modules_are_imported_by_their_full_name():
 
 def test_services_propose_commands_through_one_function():
     """That function rejects commands that some member does not support. Only the command that raises the log
-    version bypasses it (services/node/versions.py)."""
+    version bypasses it (services/base/node/versions.py)."""
     services = modules_in("services")
     attributes = [(module, node.attr) for module, node in walk(services) if isinstance(node, ast.Attribute)]
 
     proposing = {module for module, attribute in attributes if attribute == "propose"}
     encoding = {module for module in services if any(name.endswith(".encode_command") for name in names(module))}
 
-    assert proposing == {"services.replicated.envelope"}
+    assert proposing == {"services.base.replicated.envelope"}
     # These modules need the size of a command. Its bytes still go through the envelope, which checks the version.
-    sized = {"services.cache.replicated.uploads", "services.redis.writes.writer", "services.redis.writes.long_write"}
-    assert encoding == {"services.node.versions", *sized}
+    writes = "services.protocols.redis.writes"
+    sized = {"services.cache.replicated.uploads", f"{writes}.writer", f"{writes}.long_write"}
+    assert encoding == {"services.base.node.versions", *sized}
 
 
 def test_third_party_imports_are_declared_in_pyproject():

@@ -29,7 +29,7 @@ def catches(number: int, catcher: str) -> bool:
     """Returns True if the reference `catcher` is valid for the known bug `number`.
 
     A reference is `planted: NAME`, a file under tests/, or `core/test_log: NAME` for test_NAME in
-    tests/core/test_log.py.
+    tests/raft/core/test_log.py.
     """
     place, _, name = catcher.partition(": ")
     if place == "planted":

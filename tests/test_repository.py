@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -51,7 +52,7 @@ def anchors_of(page: Path) -> set[str]:
 
 @pytest.mark.parametrize("page", ["README.md", "clients/python/README.md"])
 def test_readme_links_resolve(page):
-    """tests/test_site.py checks the links of all other pages."""
+    """tests/docs/test_site.py checks the links of all other pages."""
     links = re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", (ROOT / page).read_text("utf-8"))
     targets = [((ROOT / page).parent / name if name else ROOT / page, anchor) for name, anchor in links]
 
@@ -102,3 +103,19 @@ def test_a_checkout_on_windows_has_the_same_files():
     assert {end for end in ends if not re.match(r"i/(lf|none|-text) .* attr/text=auto eol=lf", end)} == set()
     assert [name for name in names if forbidden.search(name) or len(name) > PATH_CHARACTERS_MAX] == []
     assert len({name.lower() for name in names}) == len(names)
+
+
+@pytest.mark.long
+def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
+    """Only files that git knows are copied, and pyright does not see the installed packages."""
+    if shutil.which("git") is None or not (ROOT / ".git").exists():
+        pytest.skip("this is no clone")
+    subprocess.run(["git", "checkout-index", "--all", f"--prefix={tmp_path}/"], cwd=ROOT, check=True)
+    (tmp_path / "probe.py").write_text("import mufakat_server.raft.missing\n")
+    files = ("services/app.py", "services/cli/main.py", "raft/node.py", "probe.py")
+    command = (sys.executable, "-m", "basedpyright", "--pythonpath", sys._base_executable, *files)
+
+    printed = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True).stdout
+
+    unresolved = re.findall(r'Import "((?:mufakat|\.)\S*)" could not be resolved', printed)
+    assert unresolved == ["mufakat_server.raft.missing"]

@@ -20,9 +20,9 @@ from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, QueueClust
 from bench.busy.writers import Outcome
 from bench.program import run_program
 from bench.systems.programs import Missing
-from mufakat_server.common.config import Settings
-from mufakat_server.common.parsers import GROUPS
-from mufakat_server.common.runtime import run
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.parsers import GROUPS
+from mufakat_server.common.system.runtime import run
 
 #: Targets: the idle CPU time relative to etcd, and the time to the next write after the leader is killed or frozen.
 IDLE_RATIO_MAX = 1.5

@@ -17,7 +17,7 @@ from bench.busy.writers import keep_writing
 from bench.nodes import MUFAKAT
 from bench.program import run_program
 from bench.systems.mufakat import free_addresses
-from mufakat_server.common.runtime import run
+from mufakat_server.common.system.runtime import run
 
 #: The first client port of the combined topology.
 FIRST_PORT = 8001

@@ -10,9 +10,9 @@ from bench.costs.memory import resident_bytes
 from bench.costs.scripts import new_staged
 from bench.systems.redis import command
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.redis.table import COMMANDS
-from mufakat_server.services.redis.writes.batch import Batch
-from mufakat_server.services.redis.writes.effects import commit_of
+from mufakat_server.services.protocols.redis.table import COMMANDS
+from mufakat_server.services.protocols.redis.writes.batch import Batch
+from mufakat_server.services.protocols.redis.writes.effects import commit_of
 
 ELEMENTS = 200_000
 #: The command that adds an element to the key `K`. `N` is a random number, and `E` is a text of 14 bytes.

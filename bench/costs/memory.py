@@ -17,12 +17,12 @@ from pathlib import Path
 
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.queue.replicated.commands import Enqueue
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 OBJECTS = 200_000
 SIZE_BYTES = 100

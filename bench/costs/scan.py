@@ -9,10 +9,10 @@ from time import process_time
 
 from bench.costs.memory import resident_bytes
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.checksum_order import ChecksumOrder
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.redis.commands.keyspace import ranges_of, scan_page
+from mufakat_server.services.cache.replicated.tables.checksum_order import ChecksumOrder
+from mufakat_server.services.protocols.redis.commands.keyspace import ranges_of, scan_page
 
 #: Prefixes that only some of the keys have, and the number of these keys.
 RARE = {"tiny": 10, "few": 1_000, "some": 2_000}

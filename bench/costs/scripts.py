@@ -9,15 +9,15 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands for scripts.
-from mufakat_server.common.config import Settings
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.services.cache.replicated.scripts import digest_of
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.redis.long_runs import LongRun
-from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.scripts.lua import Interpreter
-from mufakat_server.services.redis.staging import StagedChanges
+import mufakat_server.services.protocols.redis.commands  # noqa: F401  # Registers the commands for scripts.
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.cache.replicated.tables.scripts import digest_of
+from mufakat_server.services.protocols.redis.resp.replies import RedisError
+from mufakat_server.services.protocols.redis.scripts.lua import Interpreter
+from mufakat_server.services.protocols.redis.staging.changes import StagedChanges
+from mufakat_server.services.protocols.redis.staging.long_runs import LongRun
 
 _ITEMS = "local t = {} for i = 1, 2e5 do t[i] = 'job:' .. i * 7919 % 200003 end "
 _JOB = "local t = {} for i = 1, 1e5 do t[i] = {id = i, name = 'user \"' .. i, tags = {'a', 'b'}} end "

@@ -18,18 +18,18 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from mufakat_server.common.clock import now_ms
-from mufakat_server.common.runtime import freeze_garbage, run
+from mufakat_server.common.system.runtime import freeze_garbage, run
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import open_storage
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.limits import BATCH_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 STALL_MS_MAX = 50.0
 PAYLOAD = b"x" * 100

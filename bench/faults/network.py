@@ -26,8 +26,8 @@ from bench.report import table
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import Mufakat
 from bench.users import Seen, connected, do_work
-from mufakat_server.services.launcher.access import call
-from mufakat_server.services.launcher.probe import ask_status
+from mufakat_server.services.tools.launcher.access import call
+from mufakat_server.services.tools.launcher.probe import ask_status
 
 #: (round-trip time, fsync time) in milliseconds. Cases without network delay run first, because the delay links
 #: always add some latency once they are installed.

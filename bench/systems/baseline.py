@@ -20,7 +20,7 @@ from aiohttp import web
 from bench import http
 from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, WRITE, Works
 from bench.users import Address, Work
-from mufakat_server.common.runtime import run
+from mufakat_server.common.system.runtime import run
 
 PROCESSES = 2
 #: Has the same size as the response to a cache hit.

@@ -21,8 +21,8 @@ from bench.scenarios import OURS
 from bench.systems import KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE
 from bench.systems.programs import wait_until
 from bench.users import Address, Refused, Work
-from mufakat_server.common.config import PEER_PORT_OFFSET
-from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.common.settings.config import PEER_PORT_OFFSET
+from mufakat_server.services.tools.launcher.processes import is_port_free
 
 #: Range (start, stop, step) in which to search for the first port of a cluster.
 _PORTS = (18_700, 20_700, 10)

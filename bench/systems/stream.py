@@ -14,7 +14,7 @@ from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from bench.systems.mufakat import PIECES, Piece, check
 from bench.users import Address, User, Work
-from mufakat_server.raft.flow_control import ACTIVITY_SECONDS
+from mufakat_server.raft.requests.flow_control import ACTIVITY_SECONDS
 
 #: Largest frame that a node accepts.
 _FRAME_BYTES_MAX = 1_000_000

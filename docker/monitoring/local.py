@@ -12,12 +12,12 @@ from pathlib import Path
 
 from docker.monitoring.server import HOST, PORT, MonitoringFailed, prometheus, write_settings, write_targets
 from mufakat_cli.advice import advice
-from mufakat_server.common.parsers import join_address
-from mufakat_server.services.launcher.access import Access
-from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.lifecycle import LauncherContext
-from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.common.settings.parsers import join_address
+from mufakat_server.services.tools.launcher.access import Access
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.inspection.calls import Calls
+from mufakat_server.services.tools.launcher.processes import is_port_free
 
 #: The scrape interval, and the interval at which the list of nodes is refreshed.
 INTERVAL, LOOK_SECONDS = "2s", 5.0

@@ -19,8 +19,8 @@ from typing import Any
 
 from playwright.sync_api import Page, sync_playwright
 
-from mufakat_server.services.launcher.lifecycle import Request, up
-from mufakat_server.services.launcher.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, up
 from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset
 
 FOLDER = Path(__file__).parent

@@ -16,9 +16,9 @@ with a slow disk or network could slow down the writers forever.
 
 from collections.abc import Iterator
 
-from mufakat_server.raft.core.progress import Progress, ProgressState
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import Index
+from .progress import Progress, ProgressState
+from .server import Server
+from .types import Index
 
 
 def needed_from(raft: Server) -> Index:

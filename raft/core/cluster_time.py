@@ -18,8 +18,8 @@ B must ignore times from leaders other than A. Suppose that B received the time 
 started from 500 and granted a lock until 800. If B started from 900, that lock would expire at once.
 """
 
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NOT_OPEN, Role, Term
+from .server import Server
+from .types import NOT_OPEN, Role, Term
 
 
 def begin(raft: Server) -> None:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from mufakat_server.raft.core.types import NodeId
+from .types import NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

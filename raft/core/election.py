@@ -6,10 +6,10 @@ the leader breaks. After a broken connection, the node starts a pre-vote after a
 The delay doubles with each retry, up to the election timeout. Safety depends only on terms and votes.
 """
 
-from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply, TimeoutNow
-from mufakat_server.raft.core.quorum import VoteResult, quorum_value, vote_result
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NO_NODE, NodeId, Role
+from .messages import RequestVote, RequestVoteReply, TimeoutNow
+from .quorum import VoteResult, quorum_value, vote_result
+from .server import Server
+from .types import NO_NODE, NodeId, Role
 
 #: Number of pre-vote attempts with the short delay before the normal election timeout applies again.
 FAST_RETRIES_MAX = 6

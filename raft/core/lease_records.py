@@ -11,8 +11,8 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from mufakat_server.raft.core.messages import AppendEntries
-from mufakat_server.raft.core.types import Index, NodeId
+from .messages import AppendEntries
+from .types import Index, NodeId
 
 #: A follower remembers the send times of its last replies, up to this number. It ignores a grant for an older
 #: reply, because it no longer knows when that lease started.

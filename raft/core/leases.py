@@ -34,10 +34,10 @@ docs/coherence.md has the safety argument. Leases are enabled only if the settin
    waits for another node's lease to expire, it adds its `JUMPS_MAX` longest pauses to the wait.
 """
 
-from mufakat_server.raft.core import election
-from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NO_NODE, Configuration, Index, NodeId, Role
+from . import election
+from .errors import ConfigurationBusy, ConfigurationRefused
+from .server import Server
+from .types import NO_NODE, Configuration, Index, NodeId, Role
 
 
 def longest_ms(raft: Server) -> int:

@@ -13,7 +13,7 @@ overwrite it (etcd's `async_storage_writes_append_aba_race`).
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 
-from mufakat_server.raft.core.types import Entry, Index, SnapshotMeta, Term
+from .types import Entry, Index, SnapshotMeta, Term
 
 #: Memory that an entry uses in addition to its data: the objects of its fields and its list slots.
 ENTRY_OVERHEAD_BYTES = 220

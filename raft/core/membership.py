@@ -6,8 +6,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from mufakat_server.raft.core.errors import ConfigurationRefused
-from mufakat_server.raft.core.types import NO_NODE, Configuration, Entry, EntryKind, Index, NodeId
+from .errors import ConfigurationRefused
+from .types import NO_NODE, Configuration, Entry, EntryKind, Index, NodeId
 
 Pairs = tuple[tuple[NodeId, str], ...]
 

@@ -9,7 +9,7 @@ Otherwise it could mistake the reply to an old, delayed request for the reply to
 
 from msgspec import Struct
 
-from mufakat_server.raft.core.types import Entry, Index, NodeId, SnapshotMeta, Term
+from .types import Entry, Index, NodeId, SnapshotMeta, Term
 
 #: Sequence numbers per term, and the number of terms after which the ranges repeat. Together they use 63 bits.
 _SEQUENCES_PER_TERM = 1 << 40

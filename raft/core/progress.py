@@ -8,7 +8,7 @@ SNAPSHOT   The peer needs compacted entries. The leader is sending a snapshot an
 from collections import deque
 from enum import Enum
 
-from mufakat_server.raft.core.types import Index
+from .types import Index
 
 #: Number of send times stored per peer. Dropping the oldest is safe: the last contact can then only seem older.
 SEND_TIMES_MAX = 256

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from enum import Enum
 
-from mufakat_server.raft.core.types import NodeId
+from .types import NodeId
 
 
 class VoteResult(Enum):

@@ -12,7 +12,7 @@ state that the handlers share is in `raft.core.server`, which also decides which
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from mufakat_server.raft.core import (
+from . import (
     catching_up,
     cluster_time,
     election,
@@ -24,12 +24,12 @@ from mufakat_server.raft.core import (
     snapshotting,
     transfer,
 )
-from mufakat_server.raft.core.errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
-from mufakat_server.raft.core.messages import Message
-from mufakat_server.raft.core.progress import ProgressState
-from mufakat_server.raft.core.ready import EMPTY_READY, CoreStatus, Persist, Ready
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import (
+from .errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
+from .messages import Message
+from .progress import ProgressState
+from .ready import EMPTY_READY, CoreStatus, Persist, Ready
+from .server import Server
+from .types import (
     NO_NODE,
     NOT_OPEN,
     Configuration,

@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from mufakat_server.raft.core.types import Index, NodeId
+from .types import Index, NodeId
 
 #: The node that requested a read, and the id of the request (its *context*).
 ReadRequest = tuple[NodeId, int]

@@ -12,11 +12,11 @@ one of these two nodes, so no newer leader existed when the read began. This pro
 reads, because they may have begun after the follower sent its request.
 """
 
-from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply
-from mufakat_server.raft.core.quorum import quorum_value
-from mufakat_server.raft.core.ready import ReadState
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NO_NODE, Index, NodeId, Role
+from .messages import ReadIndex, ReadIndexReply
+from .quorum import quorum_value
+from .ready import ReadState
+from .server import Server
+from .types import NO_NODE, Index, NodeId, Role
 
 
 def read(raft: Server, context: int) -> None:

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
-from mufakat_server.raft.core.messages import Message
-from mufakat_server.raft.core.types import Entry, HardState, Index, NodeId, Role, SnapshotMeta, Term
+from .messages import Message
+from .types import Entry, HardState, Index, NodeId, Role, SnapshotMeta, Term
 
 
 class Persist(Struct, frozen=True):

@@ -8,11 +8,11 @@ join as learners and are promoted when they have caught up (4.2.1).
 from collections.abc import Sequence
 from dataclasses import replace
 
-from mufakat_server.raft.core import leases, reads, voter_liveness
-from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
-from mufakat_server.raft.core.membership import changed, decode_configuration, encode_configuration, survives_encoding
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, Role
+from . import leases, reads, voter_liveness
+from .errors import ConfigurationBusy, ConfigurationRefused, NotLeading
+from .membership import changed, decode_configuration, encode_configuration, survives_encoding
+from .server import Server
+from .types import Configuration, Entry, EntryKind, Index, NodeId, Role
 
 
 def propose(raft: Server, configuration: Configuration) -> Index:

@@ -5,27 +5,12 @@ all entries that were proposed since the last batch. A new commit index normally
 no entries to send, the leader sends the commit index in an empty AppendEntries, a *commit notice*.
 """
 
-from mufakat_server.raft.core import (
-    catching_up,
-    cluster_time,
-    election,
-    leases,
-    membership,
-    reads,
-    reconfiguration,
-    transfer,
-)
-from mufakat_server.raft.core.messages import (
-    AppendEntries,
-    AppendEntriesReply,
-    Applied,
-    InstallSnapshot,
-    InstallSnapshotReply,
-)
-from mufakat_server.raft.core.progress import Progress, ProgressState
-from mufakat_server.raft.core.quorum import quorum_value
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import Entry, EntryKind, NodeId, Role
+from . import catching_up, cluster_time, election, leases, membership, reads, reconfiguration, transfer
+from .messages import AppendEntries, AppendEntriesReply, Applied, InstallSnapshot, InstallSnapshotReply
+from .progress import Progress, ProgressState
+from .quorum import quorum_value
+from .server import Server
+from .types import Entry, EntryKind, NodeId, Role
 
 
 def broadcast_heartbeat(raft: Server) -> None:

@@ -10,28 +10,18 @@ from collections import deque
 from collections.abc import Sequence
 from random import Random
 
-from mufakat_server.raft.core import messages
-from mufakat_server.raft.core.config import CoreConfig
-from mufakat_server.raft.core.lease_records import Leases
-from mufakat_server.raft.core.log import RaftLog
-from mufakat_server.raft.core.membership import ConfigurationHistory
-from mufakat_server.raft.core.messages import Message
-from mufakat_server.raft.core.progress import Progress
-from mufakat_server.raft.core.read_rounds import ReadRounds
-from mufakat_server.raft.core.ready import Persist, ReadState
-from mufakat_server.raft.core.state import ServerState
-from mufakat_server.raft.core.timeouts import Timeouts
-from mufakat_server.raft.core.types import (
-    NO_NODE,
-    Configuration,
-    Entry,
-    EntryKind,
-    HardState,
-    Index,
-    NodeId,
-    SnapshotMeta,
-    Term,
-)
+from . import messages
+from .config import CoreConfig
+from .lease_records import Leases
+from .log import RaftLog
+from .membership import ConfigurationHistory
+from .messages import Message
+from .progress import Progress
+from .read_rounds import ReadRounds
+from .ready import Persist, ReadState
+from .state import ServerState
+from .timeouts import Timeouts
+from .types import NO_NODE, Configuration, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term
 
 
 class Election:

@@ -1,10 +1,10 @@
 """Snapshots and log compaction (paper 7, thesis 5). The I/O layer (the driver) creates, sends and stores the data."""
 
-from mufakat_server.raft.core.membership import ConfigurationHistory
-from mufakat_server.raft.core.messages import InstallSnapshot, InstallSnapshotReply
-from mufakat_server.raft.core.progress import ProgressState
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import Index, SnapshotMeta
+from .membership import ConfigurationHistory
+from .messages import InstallSnapshot, InstallSnapshotReply
+from .progress import ProgressState
+from .server import Server
+from .types import Index, SnapshotMeta
 
 
 def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:

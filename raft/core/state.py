@@ -9,7 +9,7 @@ quorum. It skips PRE_CANDIDATE if PreVote is off, or if it receives TimeoutNow.
 
 from collections import deque
 
-from mufakat_server.raft.core.types import NO_NODE, HardState, NodeId, Role, Term
+from .types import NO_NODE, HardState, NodeId, Role, Term
 
 LEGAL_TRANSITIONS: frozenset[tuple[Role, Role]] = frozenset(
     {

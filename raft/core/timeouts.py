@@ -14,7 +14,7 @@ from collections import deque
 from dataclasses import dataclass
 from random import Random
 
-from mufakat_server.raft.core.config import CoreConfig
+from .config import CoreConfig
 
 #: The ratio of the minimum election timeout to the observed delay. The next delay may be much longer than the last.
 MARGIN = 4

@@ -1,9 +1,9 @@
 """Leadership transfer (thesis 3.10). The leader stops accepting proposals, brings the successor up to date, and
 sends it TimeoutNow. The leader accepts proposals again if the successor has not won within an election timeout."""
 
-from mufakat_server.raft.core.messages import TimeoutNow
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NodeId, Role
+from .messages import TimeoutNow
+from .server import Server
+from .types import NodeId, Role
 
 
 def start(raft: Server, to: NodeId) -> bool:

@@ -14,11 +14,11 @@ requested. An older reply proves little, because its sender may have failed sinc
 
 from collections.abc import Sequence
 
-from mufakat_server.raft.core.errors import ConfigurationBusy, VotersSilent
-from mufakat_server.raft.core.messages import sequence_before
-from mufakat_server.raft.core.quorum import quorum_size
-from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import Configuration, NodeId
+from .errors import ConfigurationBusy, VotersSilent
+from .messages import sequence_before
+from .quorum import quorum_size
+from .server import Server
+from .types import Configuration, NodeId
 
 
 def check_removal(raft: Server, configuration: Configuration, *, after_ms: int = -1) -> None:

@@ -1,6 +1,6 @@
 """Stores a node's write-ahead log and snapshots on disk. DESIGN.md explains the format and the design."""
 
-from mufakat_server.raft.storage.errors import (
+from .errors import (
     CorruptLog,
     CorruptSnapshot,
     CorruptStorage,
@@ -13,9 +13,9 @@ from mufakat_server.raft.storage.errors import (
     UnknownFormat,
     WrongCluster,
 )
-from mufakat_server.raft.storage.reading import Recovered
-from mufakat_server.raft.storage.snapshot_file import SnapshotReader
-from mufakat_server.raft.storage.storage import Storage, open_storage
+from .reading import Recovered
+from .snapshot_file import SnapshotReader
+from .storage import Storage, open_storage
 
 __all__ = [
     "CorruptLog",

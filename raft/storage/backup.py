@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
-from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.storage.errors import CorruptSnapshot
-from mufakat_server.raft.storage.files import REAL_FILES, File
-from mufakat_server.raft.storage.record import (
+from ..core.types import SnapshotMeta
+from .errors import CorruptSnapshot
+from .files import REAL_FILES, File
+from .record import (
     BACKUP_MAGIC,
     FILE_HEADER_BYTES,
     RECORD_BYTES_MIN,
@@ -32,7 +32,7 @@ from mufakat_server.raft.storage.record import (
     encode_record,
     read_record,
 )
-from mufakat_server.raft.storage.snapshot_file import SnapshotEncoder, check_snapshot, read_chunks
+from .snapshot_file import SnapshotEncoder, check_snapshot, read_chunks
 
 #: Number of strings in the BACKUP record, without and with the cluster id.
 _TEXTS_MIN, _TEXTS_MAX = 3, 4

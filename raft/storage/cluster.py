@@ -8,10 +8,11 @@ that is configured with a different id refuses to start.
 import re
 from pathlib import Path
 
-from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
-from mufakat_server.raft.storage.errors import CorruptStorage, WrongCluster
-from mufakat_server.raft.storage.files import REAL_FILES, Files
-from mufakat_server.raft.storage.incarnation import read_line, write_line
+from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
+
+from .errors import CorruptStorage, WrongCluster
+from .files import REAL_FILES, Files
+from .incarnation import read_line, write_line
 
 CLUSTER_NAME = "CLUSTER"
 _ID = re.compile(rb"[A-Za-z0-9._-]{1,%d}" % CLUSTER_ID_LENGTH_MAX)

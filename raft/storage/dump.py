@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.storage.errors import CorruptSnapshot, CorruptStorage, UnknownFormat
-from mufakat_server.raft.storage.files import REAL_FILES, Files
-from mufakat_server.raft.storage.reading import Recovered, read_directory
-from mufakat_server.raft.storage.record import (
+from ..core.types import SnapshotMeta
+from .errors import CorruptSnapshot, CorruptStorage, UnknownFormat
+from .files import REAL_FILES, Files
+from .reading import Recovered, read_directory
+from .record import (
     FILE_HEADER_BYTES,
     LOG_MAGIC,
     MARK,
@@ -27,10 +27,10 @@ from mufakat_server.raft.storage.record import (
     decode_segment_start,
     read_record,
 )
-from mufakat_server.raft.storage.recovery import SEGMENT_SUFFIX, read_whole
-from mufakat_server.raft.storage.side_directories import is_side_directory
-from mufakat_server.raft.storage.snapshot_file import inspect
-from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
+from .recovery import SEGMENT_SUFFIX, read_whole
+from .side_directories import is_side_directory
+from .snapshot_file import inspect
+from .snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
 
 
 @dataclass(frozen=True, slots=True)

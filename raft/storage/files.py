@@ -1,7 +1,7 @@
 """The filesystem interface that the storage package uses, and its real implementation.
 
 Storage accesses the disk through a `Files` object. Tests substitute a recording filesystem that enumerates every
-state that a power loss can leave (tests/storage/power_loss.py). It models only the guarantees of POSIX:
+state that a power loss can leave (tests/raft/storage/power_loss.py). It models only the guarantees of POSIX:
 
 - A write is durable after `sync` of that file. Until then, each sector can be kept or lost independently.
 - Creating, renaming or removing a file is durable after `sync_directory`.
@@ -16,7 +16,7 @@ from functools import wraps
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
-from mufakat_server.raft.storage.errors import DataDirectoryInUse
+from .errors import DataDirectoryInUse
 
 try:
     import fcntl

@@ -18,9 +18,10 @@ from pathlib import Path
 from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
-from mufakat_server.raft.storage.errors import CorruptStorage
-from mufakat_server.raft.storage.files import REAL_FILES, Files
+
+from ..state_machine import FIRST_VERSION, VERSION_0
+from .errors import CorruptStorage
+from .files import REAL_FILES, Files
 
 INCARNATION_NAME = "INCARNATION"
 LIFE_NAME = "LIFE"

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from mufakat_server.raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
-from mufakat_server.raft.storage.errors import CorruptLog, CorruptSnapshot
-from mufakat_server.raft.storage.files import REAL_FILES, Files, Lock
-from mufakat_server.raft.storage.recovery import LogContents, read_log
-from mufakat_server.raft.storage.snapshots import Snapshots
+from ..core.types import Entry, HardState, Index, SnapshotMeta, Term
+from .errors import CorruptLog, CorruptSnapshot
+from .files import REAL_FILES, Files, Lock
+from .recovery import LogContents, read_log
+from .snapshots import Snapshots
 
 LOCK_NAME = "LOCK"
 #: Errors that mean that locking is impossible: permission is denied, or the filesystem does not support locks.

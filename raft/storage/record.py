@@ -42,8 +42,8 @@ from enum import IntEnum
 from typing import NamedTuple, TypeVar
 from zlib import crc32
 
-from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
-from mufakat_server.raft.storage.errors import UnknownFormat
+from ..core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
+from .errors import UnknownFormat
 
 Pairs = tuple[tuple[str, str], ...]
 Given = TypeVar("Given")

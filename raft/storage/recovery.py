@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from mufakat_server.raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
-from mufakat_server.raft.storage.errors import CorruptLog
-from mufakat_server.raft.storage.files import Files
-from mufakat_server.raft.storage.record import (
+from ..core.types import Entry, HardState, Index, SnapshotMeta, Term
+from .errors import CorruptLog
+from .files import Files
+from .record import (
     FILE_HEADER_BYTES,
     LOG_MAGIC,
     MARK,

@@ -6,9 +6,9 @@ The space after the end always reads as zeroes, which is how recovery finds the 
 
 from pathlib import Path
 
-from mufakat_server.raft.storage.errors import DiskFull
-from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS, ZEROED_BYTES_MAX, File, Files
-from mufakat_server.raft.storage.record import FILE_BYTES_MAX, RecordType, encode_record
+from .errors import DiskFull
+from .files import DISK_FULL_ERRNOS, ZEROED_BYTES_MAX, File, Files
+from .record import FILE_BYTES_MAX, RecordType, encode_record
 
 #: Space is preallocated in steps of this size, so that most syncs write no metadata.
 PREALLOCATE_BYTES = ZEROED_BYTES_MAX

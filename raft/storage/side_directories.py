@@ -21,8 +21,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from mufakat_server.common.clock import wall_us
-from mufakat_server.raft.storage.errors import RecoveryUnfinished
-from mufakat_server.raft.storage.files import REAL_FILES, Files
+
+from .errors import RecoveryUnfinished
+from .files import REAL_FILES, Files
 
 #: Suffixes of directories that were set aside. A timestamp follows the suffix.
 DAMAGED_SUFFIX, RECOVERED_SUFFIX = ".damaged-", ".recovered-"

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
-from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.storage.errors import CorruptSnapshot
-from mufakat_server.raft.storage.files import File, Files, ReadableFile
-from mufakat_server.raft.storage.record import (
+from ..core.types import SnapshotMeta
+from .errors import CorruptSnapshot
+from .files import File, Files, ReadableFile
+from .record import (
     FILE_HEADER_BYTES,
     RECORD_BYTES_MIN,
     SNAPSHOT_MAGIC,

@@ -16,18 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
-from mufakat_server.raft.core.types import Index, SnapshotMeta, Term
-from mufakat_server.raft.storage.errors import CorruptSnapshot, DiskFull, RejectedChunk
-from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS, File, Files
-from mufakat_server.raft.storage.segment import TEMPORARY_SUFFIX
-from mufakat_server.raft.storage.snapshot_file import (
-    SnapshotInfo,
-    SnapshotReader,
-    inspect,
-    intact_bytes,
-    read_chunks,
-    write_snapshot,
-)
+from ..core.types import Index, SnapshotMeta, Term
+from .errors import CorruptSnapshot, DiskFull, RejectedChunk
+from .files import DISK_FULL_ERRNOS, File, Files
+from .segment import TEMPORARY_SUFFIX
+from .snapshot_file import SnapshotInfo, SnapshotReader, inspect, intact_bytes, read_chunks, write_snapshot
 
 SNAPSHOT_SUFFIX = ".snapshot"
 #: Suffix of a partially received snapshot.

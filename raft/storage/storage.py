@@ -9,15 +9,16 @@ from pathlib import Path
 from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.raft.core.ready import Persist
-from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.storage.files import REAL_FILES, Files, Lock
-from mufakat_server.raft.storage.reading import LOCK_NAME, Recovered, recovered_from
-from mufakat_server.raft.storage.recovery import read_log
-from mufakat_server.raft.storage.side_directories import check_recovered
-from mufakat_server.raft.storage.snapshot_file import SnapshotReader
-from mufakat_server.raft.storage.snapshots import Snapshots
-from mufakat_server.raft.storage.wal import Wal
+
+from ..core.ready import Persist
+from ..core.types import SnapshotMeta
+from .files import REAL_FILES, Files, Lock
+from .reading import LOCK_NAME, Recovered, recovered_from
+from .recovery import read_log
+from .side_directories import check_recovered
+from .snapshot_file import SnapshotReader
+from .snapshots import Snapshots
+from .wal import Wal
 
 SEGMENT_BYTES_DEFAULT = 64 * 1024 * 1024
 

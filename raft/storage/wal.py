@@ -13,11 +13,12 @@ from pathlib import Path
 from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.raft.core.ready import Persist
-from mufakat_server.raft.core.types import HardState, Index, SnapshotMeta, Term
-from mufakat_server.raft.storage.errors import DiskFull
-from mufakat_server.raft.storage.files import Files
-from mufakat_server.raft.storage.record import (
+
+from ..core.ready import Persist
+from ..core.types import HardState, Index, SnapshotMeta, Term
+from .errors import DiskFull
+from .files import Files
+from .record import (
     FILE_BYTES_MAX,
     LOG_MAGIC,
     RecordType,
@@ -29,8 +30,8 @@ from mufakat_server.raft.storage.record import (
     encode_record,
     encode_segment_start,
 )
-from mufakat_server.raft.storage.recovery import LogContents, Segment, clamp_index_max, segment_name
-from mufakat_server.raft.storage.segment import SegmentWriter
+from .recovery import LogContents, Segment, clamp_index_max, segment_name
+from .segment import SegmentWriter
 
 SEGMENT_BYTES_MIN = 4096
 

@@ -26,17 +26,17 @@ from typing import Any, TypeVar
 import aiohttp
 from msgspec.structs import replace
 
-from mufakat_server.common.keepalive import probe_when_quiet, set_tcp_options
-from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.net.keepalive import probe_when_quiet, set_tcp_options
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError
-from mufakat_server.raft.cluster_id import ClusterId
-from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
-from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.group_identity import is_life
-from mufakat_server.raft.membership import CHANGE_SECONDS_MAX
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.observers import UNOBSERVED, Observers
-from mufakat_server.raft.peer_messages import (
+
+from ..cluster_id import ClusterId
+from ..core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
+from ..core.types import NodeId
+from ..group_identity import is_life
+from ..membership import CHANGE_SECONDS_MAX
+from ..node import RaftNode
+from ..peer_messages import (
     Beacon,
     Forward,
     MemberChange,
@@ -45,7 +45,8 @@ from mufakat_server.raft.peer_messages import (
     SnapshotChunk,
     SnapshotChunkReply,
 )
-from mufakat_server.raft.transport.codec import (
+from ..reporting.observers import UNOBSERVED, Observers
+from .codec import (
     FRAME_HEAD_BYTES,
     decode,
     decode_change_reply,
@@ -56,11 +57,11 @@ from mufakat_server.raft.transport.codec import (
     encode_for,
     take_frame,
 )
-from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, changing_headers, identity_frame
-from mufakat_server.raft.transport.send_queue import LANE_MAX, SendQueue
-from mufakat_server.raft.transport.stream import BINARY, TEXT, Stream
-from mufakat_server.raft.transport.timeouts import PeerTimeouts
+from .endpoint import Endpoint, PeerTls
+from .identity import CLUSTER_HEADER, changing_headers, identity_frame
+from .send_queue import LANE_MAX, SendQueue
+from .stream import BINARY, TEXT, Stream
+from .timeouts import PeerTimeouts
 
 #: The stream counts as backed up when more bytes than this are queued or buffered for it.
 BACKLOG_BYTES_MAX = 256 << 10

@@ -19,7 +19,8 @@ from msgspec import NODEFAULT, Struct, defstruct
 from msgspec.structs import astuple, fields, replace
 
 from mufakat_server.common.wire import pack_known, unpack, unpacker
-from mufakat_server.raft.core.messages import (
+
+from ..core.messages import (
     AppendEntries,
     AppendEntriesReply,
     Applied,
@@ -31,9 +32,10 @@ from mufakat_server.raft.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
-from mufakat_server.raft.joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
-from mufakat_server.raft.peer_messages import (
+from ..core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
+from ..joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
+from ..message_limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
+from ..peer_messages import (
     Beacon,
     Forward,
     ForwardReply,
@@ -43,8 +45,7 @@ from mufakat_server.raft.peer_messages import (
     SnapshotChunk,
     SnapshotChunkReply,
 )
-from mufakat_server.raft.state_machine import FIRST_VERSION
-from mufakat_server.raft.transport.limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
+from ..state_machine import FIRST_VERSION
 
 
 class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):

@@ -10,11 +10,12 @@ from collections.abc import Callable
 import aiohttp
 from aiohttp import web
 
-from mufakat_server.common.logs import SparseLog, get_logger
-from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
-from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
-from mufakat_server.raft.transport.peers import ASK_TIMEOUT_S, peer_url
-from mufakat_server.raft.transport.timeouts import CONNECT_TIMEOUT_S
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
+
+from .endpoint import Endpoint, PeerTls
+from .identity import NODE_HEADER, Identity
+from .peers import ASK_TIMEOUT_S, peer_url
+from .timeouts import CONNECT_TIMEOUT_S
 
 PATH = "/raft/namesake"
 #: Identifies a process. It differs between two nodes even if one data directory is a copy of the other.

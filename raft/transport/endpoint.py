@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from mufakat_server.common.tls import Tls, names_of
-from mufakat_server.raft.core.types import NodeId
+from mufakat_server.common.net.tls import Tls, names_of
+
+from ..core.types import NodeId
 
 
 @dataclass(frozen=True, slots=True)

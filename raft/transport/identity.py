@@ -25,12 +25,13 @@ Replies and requests have different rules (docs/membership.md):
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from mufakat_server.common.config import PEER_PORT_OFFSET
-from mufakat_server.raft.cluster_id import ClusterId
-from mufakat_server.raft.core.types import NO_NODE, NodeId
-from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import FIRST_VERSION
+from mufakat_server.common.settings.config import PEER_PORT_OFFSET
+
+from ..cluster_id import ClusterId
+from ..core.types import NO_NODE, NodeId
+from ..group_identity import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
+from ..node import RaftNode
+from ..state_machine import FIRST_VERSION
 
 AUTHORIZATION_HEADER = "Authorization"
 NODE_HEADER = "X-Mufakat-Node"

@@ -15,33 +15,21 @@ from collections.abc import Callable, Mapping
 
 import aiohttp
 
-from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
+from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
-from mufakat_server.raft.core.types import Configuration, NodeId
-from mufakat_server.raft.driver import TIMEOUTS_TOPIC
-from mufakat_server.raft.joining import OTHER_CLUSTER, JoinReply, JoinRequest
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.observers import UNOBSERVED, Observers
-from mufakat_server.raft.peer_messages import (
-    Beacon,
-    MemberChange,
-    MemberChangeReply,
-    PeerMessage,
-    SnapshotChunk,
-    SnapshotChunkReply,
-)
-from mufakat_server.raft.transport.client import PeerLink
-from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request
-from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
-from mufakat_server.raft.transport.identity import (
-    CLUSTER_HEADER,
-    Identity,
-    PeerClaims,
-    changing_headers,
-    does_reply_count,
-)
-from mufakat_server.raft.transport.stream import SILENCE_MS
-from mufakat_server.raft.transport.timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
+
+from ..core.types import Configuration, NodeId
+from ..driver import TIMEOUTS_TOPIC
+from ..joining import OTHER_CLUSTER, JoinReply, JoinRequest
+from ..node import RaftNode
+from ..peer_messages import Beacon, MemberChange, MemberChangeReply, PeerMessage, SnapshotChunk, SnapshotChunkReply
+from ..reporting.observers import UNOBSERVED, Observers
+from .client import PeerLink
+from .codec import decode_admission_reply, encode_admission_request
+from .endpoint import Endpoint, PeerTls
+from .identity import CLUSTER_HEADER, Identity, PeerClaims, changing_headers, does_reply_count
+from .stream import SILENCE_MS
+from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
 
 #: Timeout of a join request. The leader may wait for a commit before it replies.
 ASK_TIMEOUT_S = 2.0

@@ -22,26 +22,21 @@ from functools import partial
 from aiohttp import web
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.logs import SparseLog, get_logger
-from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
-from mufakat_server.common.web import error_response
+from mufakat_server.common.net.json_bodies import error_response
+from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
-from mufakat_server.raft import joining
-from mufakat_server.raft.core.messages import (
-    AppendEntries,
-    AppendEntriesReply,
-    InstallSnapshotReply,
-    RequestVote,
-    RequestVoteReply,
-)
-from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.disk import DiskClosed
-from mufakat_server.raft.group_identity import described_life, may_be_the_same
-from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.peer_messages import Beacon
-from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.raft.transport import duplicate_id
-from mufakat_server.raft.transport.codec import (
+
+from .. import joining
+from ..core.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, RequestVote, RequestVoteReply
+from ..core.types import NodeId
+from ..disk import DiskClosed
+from ..group_identity import described_life, may_be_the_same
+from ..node import RaftNode
+from ..peer_messages import Beacon
+from ..state_machine import VERSION_0
+from . import duplicate_id
+from .codec import (
     decode,
     decode_admission_request,
     decode_change,
@@ -52,8 +47,8 @@ from mufakat_server.raft.transport.codec import (
     encode_change_reply,
     encode_chunk_reply,
 )
-from mufakat_server.raft.transport.endpoint import is_named
-from mufakat_server.raft.transport.identity import (
+from .endpoint import is_named
+from .identity import (
     ADDRESS_HEADER,
     AUTHORIZATION_HEADER,
     CLUSTER_HEADER,
@@ -62,8 +57,8 @@ from mufakat_server.raft.transport.identity import (
     PeerClaims,
     is_request_accepted,
 )
-from mufakat_server.raft.transport.peers import Peers
-from mufakat_server.raft.transport.stream import TEXT, Stream
+from .peers import Peers
+from .stream import TEXT, Stream
 
 #: Maximum time that a POST waits for the reply of the Raft algorithm, which may need a disk write.
 REPLY_TIMEOUT_S = 1.0

@@ -26,7 +26,7 @@ from collections.abc import Callable
 from functools import cache
 from struct import Struct
 
-from mufakat_server.common.keepalive import unacknowledged_bytes
+from mufakat_server.common.net.keepalive import unacknowledged_bytes
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
 #: A stream is broken if sent data stays unacknowledged for this long. A longer election timeout replaces this value.

@@ -9,8 +9,9 @@ from typing import Any
 
 import aiohttp
 
-from mufakat_server.common.keepalive import break_on_silence
-from mufakat_server.raft.transport.stream import SILENCE_MS
+from mufakat_server.common.net.keepalive import break_on_silence
+
+from .stream import SILENCE_MS
 
 CONNECT_TIMEOUT_S = 1.0
 

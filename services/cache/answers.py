@@ -11,14 +11,15 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.common.json import encode
-from mufakat_server.services.api.answers import Answer, NotDone
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.cache.layouts import json_of
-from mufakat_server.services.cache.local.changes import GapReason
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.lines import LocalLine
-from mufakat_server.services.cache.replicated.directory import State
-from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.base.api.answers import Answer, NotDone
+from mufakat_server.services.base.api.call import Call
+
+from .layouts import json_of
+from .local.changes import GapReason
+from .local.coherence import Coherence
+from .local.lines import LocalLine
+from .replicated.directory import State
+from .replicated.line import Line
 
 #: A response with more bytes of keys and values is sent in slices.
 LARGE_ANSWER_BYTES = 1 << 20

@@ -10,20 +10,14 @@ from msgspec import Meta, Raw, Struct, field
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.names import Name, check_name
-from mufakat_server.services.cache import cursors
-from mufakat_server.services.cache.databases import ESCAPE, is_escaped
-from mufakat_server.services.cache.replicated.commands import (
-    KEYS_MAX,
-    LEASE_MS_DEFAULT,
-    LEASE_MS_MAX,
-    TTL_MS_MAX,
-    Change,
-    Commit,
-)
-from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGER_MIN
-from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from mufakat_server.services.cache.request_limits import limits_of
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.base.node.context import NodeContext
+
+from . import cursors
+from .databases import ESCAPE, is_escaped
+from .replicated.commands import KEYS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, TTL_MS_MAX, Change, Commit
+from .replicated.machine import INTEGER_MAX, INTEGER_MIN
+from .replicated.tables.tags import TAGS_PER_LINE_MAX
+from .request_limits import limits_of
 
 #: Maximum number of rows in one response of `/cache/lines` or `/cache/elements`.
 LINES_LIMIT_MAX = 1000

@@ -9,8 +9,9 @@ import re
 from typing import NamedTuple
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.services.cache.layouts import LIST
-from mufakat_server.services.cache.replicated.collection import Collection
+
+from .layouts import LIST
+from .replicated.collection import Collection
 
 PREFIX_BYTES_MAX = 256
 PATTERN = rf"^[a-z]{{1,6}}\.([0-9a-f]{{2}}){{0,{PREFIX_BYTES_MAX}}}\.-?[0-9]{{1,10}}\.[0-9]{{1,10}}\.[0-9]{{1,10}}$"

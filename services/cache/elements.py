@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from mufakat_server.services.cache import layouts
-from mufakat_server.services.cache.answers import Element, Elements
-from mufakat_server.services.cache.bodies import ElementsQuery
-from mufakat_server.services.cache.cursors import Cursor, cursor_at, parse_cursor, position_of
-from mufakat_server.services.cache.replicated.collection import Collection
+from . import layouts
+from .answers import Element, Elements
+from .bodies import ElementsQuery
+from .cursors import Cursor, cursor_at, parse_cursor, position_of
+from .replicated.collection import Collection
 
 #: Maximum size of the strings of one page, before JSON encoding. Each requested element gets an equal share.
 PAGE_BYTES_MAX = 256 << 10

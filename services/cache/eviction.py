@@ -6,18 +6,19 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.answers import Answer, NotKept, done_of
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.commands import SetEviction
-from mufakat_server.services.cache.replicated.store import PERMANENT_EVICTED_TOPIC
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import propose
+
+from . import GROUP
+from .replicated.commands import SetEviction
+from .replicated.store import PERMANENT_EVICTED_TOPIC
 
 #: Interval at which a node of a new cluster checks whether it can set the initial policy.
 POLL_S = 0.05

@@ -8,18 +8,19 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mufakat_server.common.tokens import narrowed
-from mufakat_server.raft.yielding import in_slices
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import READ
-from mufakat_server.services.api.operation import Operations, get
-from mufakat_server.services.api.search import SLICE_SIZE, batches
-from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.databases import stored_prefixes
-from mufakat_server.services.cache.layouts import type_of
-from mufakat_server.services.cache.listing import current_machine
-from mufakat_server.services.node.slow_commands import SlowCommand, SlowCommands
+from mufakat_server.common.settings.tokens import narrowed
+from mufakat_server.raft.snapshots.yielding import in_slices
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import READ
+from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.search import SLICE_SIZE, batches
+from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCommands
+
+from . import GROUP
+from .databases import stored_prefixes
+from .layouts import type_of
+from .listing import current_machine
 
 #: A request ends with the batch that reaches this number of keys. The client continues with the cursor.
 SCANNED_KEYS_MAX = 50_000

@@ -8,11 +8,12 @@ import asyncio
 from collections.abc import Callable, Iterable
 from math import inf
 
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.reading import barrier, wait_released, wait_settled
-from mufakat_server.services.cache.replicated.line import Line, Transition
-from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC, LineStore
+from mufakat_server.services.base.api.call import Call
+
+from .local.coherence import Coherence
+from .reading import barrier, wait_released, wait_settled
+from .replicated.line import Line, Transition
+from .replicated.store import TRANSITION_TOPIC, LineStore
 
 #: Returns the next keys after the given key, in sorted order. An empty page is the last one.
 Pages = Callable[[LineStore, str], list[str]]

@@ -40,7 +40,8 @@ from zlib import crc32
 
 from mufakat_server.common.json import encode
 from mufakat_server.common.wire import known_unpacker, pack_known
-from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
+
+from .replicated.collection import Collection, Page, size_of
 
 SMALL_HASH, HASH, TIMED_HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
     "small hash", "hash", "timed hash", "set", "list", "bitmap", "zset", "stream",

@@ -11,19 +11,20 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate
 
-from mufakat_server.common.tokens import narrowed
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.search import search
-from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.answers import Row
-from mufakat_server.services.cache.bodies import LinesQuery
-from mufakat_server.services.cache.databases import ESCAPE, key_in, stored_prefixes
-from mufakat_server.services.cache.layouts import type_of
-from mufakat_server.services.cache.local.invalidations import pending_of
-from mufakat_server.services.cache.reading import wait_settled
-from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.common.settings.tokens import narrowed
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.search import search
+from mufakat_server.services.base.node.context import NodeContext
+
+from . import GROUP
+from .answers import Row
+from .bodies import LinesQuery
+from .databases import ESCAPE, key_in, stored_prefixes
+from .layouts import type_of
+from .local.invalidations import pending_of
+from .reading import wait_settled
+from .replicated.line import Line
+from .replicated.machine import CacheMachine
 
 #: Maximum total length of the keys of a page. They must fit into one query to the leader.
 PAGE_CHARACTERS_MAX = 1 << 20

@@ -14,33 +14,34 @@ from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.history import Rates
+from mufakat_server.common.telemetry.history import Rates
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.answers import NotKept, done_of
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import Event, Operations, get, post
-from mufakat_server.services.cache import GROUP, answers, bodies
-from mufakat_server.services.cache.cursors import check_cursor
-from mufakat_server.services.cache.elements import elements_of
-from mufakat_server.services.cache.eviction import watch_evictions
-from mufakat_server.services.cache.layouts import BITMAP
-from mufakat_server.services.cache.listing import page_of, row_of
-from mufakat_server.services.cache.local.changes import Changes
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.filling import FillCoordinator
-from mufakat_server.services.cache.local.history import PrefixHistory
-from mufakat_server.services.cache.local.invalidations import Invalidations
-from mufakat_server.services.cache.local.lines import make_local_lines
-from mufakat_server.services.cache.reading import find, read_many, read_one, read_rows
-from mufakat_server.services.cache.replicated.commands import Delete, Incr, Invalidate, Put, PutMany
-from mufakat_server.services.cache.replicated.line import Invalidated as InvalidatedLines
-from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
-from mufakat_server.services.cache.watching import EVENTS, watch_changes
-from mufakat_server.services.cache.writing import WriteBatcher, write
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.answers import NotKept, done_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import Event, Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from . import GROUP, answers, bodies
+from .cursors import check_cursor
+from .elements import elements_of
+from .eviction import watch_evictions
+from .layouts import BITMAP
+from .listing import page_of, row_of
+from .local.changes import Changes
+from .local.coherence import Coherence
+from .local.filling import FillCoordinator
+from .local.history import PrefixHistory
+from .local.invalidations import Invalidations
+from .local.lines import make_local_lines
+from .reading import find, read_many, read_one, read_rows
+from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
+from .replicated.line import Invalidated as InvalidatedLines
+from .replicated.store import INVALIDATED_TOPIC
+from .watching import EVENTS, watch_changes
+from .writing import WriteBatcher, write
 
 _KEY = {"key": "user:42"}
 _VALUE = {"name": "Arya"}

@@ -21,21 +21,22 @@ from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from mufakat_server.common.api_error import ApiError, bad_request
-from mufakat_server.raft.deadlines import step_timeout
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Reserved
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.cache.answers import Item, hit_of, item_of
-from mufakat_server.services.cache.bodies import KeysBody, ReadBody, key_of, lease_ms_of
-from mufakat_server.services.cache.layouts import json_of
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.filling import FillCoordinator
-from mufakat_server.services.cache.local.lines import LocalLine
-from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
-from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.request_limits import limits_of
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.raft.requests.deadlines import step_timeout
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.context import NodeContext
+
+from .answers import Item, hit_of, item_of
+from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
+from .layouts import json_of
+from .local.coherence import Coherence
+from .local.filling import FillCoordinator
+from .local.lines import LocalLine
+from .replicated.collection import Collection
+from .replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
+from .replicated.line import Line
+from .request_limits import limits_of
 
 #: One response of `/cache/mget` may have this many bytes of values, even if the limit of a command is lower.
 MGET_BYTES_MIN = 16 * 1024 * 1024

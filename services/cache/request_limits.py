@@ -1,14 +1,15 @@
 """Defines the limits of one cache request in any protocol. A node checks them before it proposes a command.
 
-These limits are settings of a node. The limits of the stored data are replicated (`services.replicated.limits`).
+These limits are settings of a node. The limits of the stored data are replicated (`services.base.replicated.limits`).
 """
 
 from msgspec import Struct
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.config import CACHE_FALLBACKS, Settings
-from mufakat_server.services.cache import GROUP
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.common.settings.config import CACHE_FALLBACKS, Settings
+from mufakat_server.services.base.node.context import NodeContext
+
+from . import GROUP
 
 #: From this log version on, a command may be larger than one log entry.
 LARGE_REQUESTS_SINCE = 9

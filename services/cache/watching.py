@@ -19,21 +19,14 @@ from msgspec import Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import from_raft
-from mufakat_server.services.api.operation import Event
-from mufakat_server.services.cache.answers import Changed, End, Missed, Ready
-from mufakat_server.services.cache.bodies import WatchQuery, key_of
-from mufakat_server.services.cache.local.changes import (
-    EVENTS_PER_SLICE_MAX,
-    LAST_NUMBER,
-    Change,
-    Changes,
-    Gap,
-    Position,
-    Watcher,
-)
-from mufakat_server.services.cache.replicated.directory import Directory, State
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import from_raft
+from mufakat_server.services.base.api.operation import Event
+
+from .answers import Changed, End, Missed, Ready
+from .bodies import WatchQuery, key_of
+from .local.changes import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Changes, Gap, Position, Watcher
+from .replicated.directory import Directory, State
 
 #: Idle time after which a heartbeat is sent.
 HEARTBEAT_SECONDS = 10.0

@@ -13,15 +13,16 @@ from typing import Any
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Reserved
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Piece, Put, PutItem, PutMany
-from mufakat_server.services.cache.replicated.directory import M
-from mufakat_server.services.cache.replicated.uploads import in_pieces
-from mufakat_server.services.cache.request_limits import LARGE_REQUESTS_SINCE, limits_of
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import propose
+
+from . import GROUP
+from .local.coherence import Coherence
+from .replicated.commands import KEYS_MAX, Commit, Piece, Put, PutItem, PutMany
+from .replicated.directory import M
+from .replicated.uploads import in_pieces
+from .request_limits import LARGE_REQUESTS_SINCE, limits_of
 
 #: Maximum total size of the keys and values in a batched entry. A larger value gets its own entry.
 BATCH_BYTES_MAX = 32 << 10

@@ -20,7 +20,7 @@ def main() -> None:
 
 
 def _commands() -> "click.Group":
-    from mufakat_server.services.cli.main import main as commands
+    from .main import main as commands
 
     return commands
 

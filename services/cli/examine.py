@@ -7,9 +7,9 @@ from mufakat_cli.findings import DISK_FREE_BYTES, DISK_FREE_FRACTION, Finding
 from mufakat_cli.output import in_bytes
 from mufakat_server.raft.storage import Recovered, UnknownFormat
 from mufakat_server.raft.storage.dump import Verification, verify
-from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
-from mufakat_server.services.node.damaged import needed_release
-from mufakat_server.services.replicated.versions import KNOWN, UnknownVersion, check_entries, check_snapshot
+from mufakat_server.services.base.node.damaged import needed_release
+from mufakat_server.services.base.replicated.versions import KNOWN, UnknownVersion, check_entries, check_snapshot
+from mufakat_server.services.tools.launcher.recovery.data_folders import found_in, quoted, reading_under
 
 
 def examine(directory: Path) -> list[Finding]:

@@ -1,7 +1,7 @@
 """Defines the `mufakat` commands: `serve` runs one node, and the others manage a cluster on this host.
 
-This module only declares commands and arguments. `services.launcher` implements them, and
-`services.launcher.errors` lists the exit codes.
+This module only declares commands and arguments. `services.tools.launcher` implements them, and
+`services.tools.launcher.errors` lists the exit codes.
 """
 
 import os
@@ -16,27 +16,34 @@ from click.core import ParameterSource
 
 from mufakat_cli.advice import MAKE_VARIABLES, advice, is_make
 from mufakat_cli.live import repeat, watch_option
-from mufakat_server.common.config import SETTINGS, Setting
-from mufakat_server.common.fatal_signals import on_fatal_signals, print_signal
+from mufakat_server.common.settings.config import SETTINGS, Setting
+from mufakat_server.common.system.fatal_signals import on_fatal_signals, print_signal
 from mufakat_server.raft.storage.errors import StorageError
-from mufakat_server.services.cli import members as cli_members
-from mufakat_server.services.cli import settings as cli_settings
-from mufakat_server.services.cli import storage as cli_storage
-from mufakat_server.services.cli import transfer as cli_transfer
-from mufakat_server.services.cli.node_settings import ENV_FILE, settings_to_serve
-from mufakat_server.services.cli.timeout import TIMEOUT
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.errors import ClusterError, UsageError, format_os_error
-from mufakat_server.services.launcher.home import DOWN
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, check_processes_possible, down, up
-from mufakat_server.services.launcher.log_view import LogView, by_time, wants_colours
-from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.launcher.printing import echo
-from mufakat_server.services.launcher.probe import SLOW_PROBE_TIMEOUT_SECONDS
-from mufakat_server.services.launcher.status import next_steps, status_json, status_text
-from mufakat_server.services.launcher.topology import TOPOLOGIES
-from mufakat_server.services.process_file import INHERITED_VARIABLE
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.server.process_file import INHERITED_VARIABLE
+from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import next_steps, status_json, status_text
+from mufakat_server.services.tools.launcher.commands.up_and_down import (
+    LauncherContext,
+    Request,
+    check_processes_possible,
+    down,
+    up,
+)
+from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError, format_os_error
+from mufakat_server.services.tools.launcher.home import DOWN
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.logs.view import LogView, by_time, wants_colours
+from mufakat_server.services.tools.launcher.printing import echo
+from mufakat_server.services.tools.launcher.probe import SLOW_PROBE_TIMEOUT_SECONDS
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
+
+from . import members as cli_members
+from . import settings as cli_settings
+from . import storage as cli_storage
+from . import transfer as cli_transfer
+from .node_settings import ENV_FILE, settings_to_serve
+from .timeout import TIMEOUT
 
 LOG_LINES_DEFAULT = 20
 #: Large enough to show a whole audit log of the default size.

@@ -4,10 +4,17 @@ from collections.abc import Callable
 
 import click
 
-from mufakat_server.services.cli.timeout import TIMEOUT
-from mufakat_server.services.launcher.lifecycle import LauncherContext
-from mufakat_server.services.launcher.members import Target, add_member, list_members, remove_member, scale
-from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.tools.launcher.commands.members import (
+    Target,
+    add_member,
+    list_members,
+    remove_member,
+    scale,
+)
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.printing import echo
+
+from .timeout import TIMEOUT
 
 
 def _target_options(command: Callable[..., None]) -> Callable[..., None]:

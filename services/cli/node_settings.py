@@ -6,12 +6,12 @@ from pathlib import Path
 
 import click
 
-from mufakat_server.common.config import Settings, SettingsError, load_settings
-from mufakat_server.common.env_file import EnvFile, EnvFileError, read_env_file
-from mufakat_server.common.placeholders import check_secrets
-from mufakat_server.common.settings_review import review_names, review_values
-from mufakat_server.common.variable_names import VARIABLE_PREFIX
-from mufakat_server.services.launcher.errors import UsageError
+from mufakat_server.common.settings.config import Settings, SettingsError, load_settings
+from mufakat_server.common.settings.env_file import EnvFile, EnvFileError, read_env_file
+from mufakat_server.common.settings.placeholders import check_secrets
+from mufakat_server.common.settings.review import review_names, review_values
+from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX
+from mufakat_server.services.tools.launcher.errors import UsageError
 
 ENV_FILE = click.option(
     "--env-file",

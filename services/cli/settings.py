@@ -5,12 +5,12 @@ from pathlib import Path
 import click
 
 from mufakat_cli.advice import assignment
-from mufakat_server.common.parsers import parse_host, parse_node_id
-from mufakat_server.services.launcher.configuring import set_settings, show_settings
-from mufakat_server.services.launcher.errors import ClusterError, UsageError
-from mufakat_server.services.launcher.lifecycle import LauncherContext
-from mufakat_server.services.launcher.printing import echo
-from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.common.settings.parsers import parse_host, parse_node_id
+from mufakat_server.services.tools.launcher.commands.configuring import set_settings, show_settings
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError
+from mufakat_server.services.tools.launcher.printing import echo
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 
 #: Validity of a node certificate. Browsers reject certificates that are valid for much longer.
 DAYS_DEFAULT, DAYS_MAX = 365, 825
@@ -64,7 +64,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
     default is all nodes that `mufakat up` can start. Run the command again for new certificates from the same CA.
     """
     try:
-        from mufakat_server.services.launcher.certificates import make_certificates
+        from mufakat_server.services.tools.launcher.commands.certificates import make_certificates
     except ImportError as error:
         raise ClusterError(
             "Creating certificates requires the package `cryptography`: pip install cryptography"

@@ -9,20 +9,21 @@ from pathlib import Path
 
 import click
 
-from mufakat_server.common.parsers import SettingsError, parse_folder
+from mufakat_server.common.settings.parsers import SettingsError, parse_folder
 from mufakat_server.raft.storage.dump import Found, dump, verify
-from mufakat_server.services.cli.node_settings import ENV_FILE, take_env_file
-from mufakat_server.services.cli.timeout import TIMEOUT
-from mufakat_server.services.launcher.access import own_address
-from mufakat_server.services.launcher.backup_files import describe_backup
-from mufakat_server.services.launcher.backups import CAVEAT, back_up_disk, take_backup
-from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
-from mufakat_server.services.launcher.errors import UsageError
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import LauncherContext
-from mufakat_server.services.launcher.printing import echo
-from mufakat_server.services.launcher.repair import repair_node
-from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.services.tools.launcher.access import own_address
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.printing import echo
+from mufakat_server.services.tools.launcher.recovery.backup_files import describe_backup
+from mufakat_server.services.tools.launcher.recovery.backups import CAVEAT, back_up_disk, take_backup
+from mufakat_server.services.tools.launcher.recovery.data_folders import found_in, quoted, reading_under
+from mufakat_server.services.tools.launcher.recovery.repair import repair_node
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
+
+from .node_settings import ENV_FILE, take_env_file
+from .timeout import TIMEOUT
 
 
 @click.command("backup")
@@ -93,7 +94,11 @@ def restore_command(
     The cluster must be down and must have no data of that group. Other groups are not changed. To finish an
     interrupted restore, repeat the command.
     """
-    from mufakat_server.services.launcher.restoring import abandon_restore, restore_cluster, restore_node
+    from mufakat_server.services.tools.launcher.recovery.restoring import (
+        abandon_restore,
+        restore_cluster,
+        restore_node,
+    )
 
     if abandon:
         if file or data_dir or cluster or life:
@@ -133,7 +138,7 @@ def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> Non
     DIR is the data directory of a stopped node, or a group's folder in it. Any write that is missing in DIR is
     lost. The group's old folder is kept next to its new folder.
     """
-    from mufakat_server.services.launcher.recovering import recover
+    from mufakat_server.services.tools.launcher.recovery.recovering import recover
 
     recover(directory, group, node=node, agree=lambda: yes or _agrees())
 

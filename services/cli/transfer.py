@@ -1,4 +1,4 @@
-"""Declares the commands `import` and `export`. They load `services.transfer` lazily, because that is slow."""
+"""Declares the commands `import` and `export`. They load `services.tools.transfer` lazily, because that is slow."""
 
 from pathlib import Path
 
@@ -33,9 +33,9 @@ def import_command(
     The command prints a report, and writes nothing unless all data fits. After the copy, it compares both sides.
     To resume an interrupted import, repeat the command.
     """
-    from mufakat_server.services.transfer.importing import Options, import_keys
-    from mufakat_server.services.transfer.sources import Certificates, open_source
-    from mufakat_server.services.transfer.target import Target
+    from mufakat_server.services.tools.transfer.importing import Options, import_keys
+    from mufakat_server.services.tools.transfer.sources import Certificates, open_source
+    from mufakat_server.services.tools.transfer.target import Target
 
     certificates = Certificates(source_ca, source_cert, source_key)
     import_keys(open_source(source, certificates), Target(cluster), Options(**flags))
@@ -59,8 +59,8 @@ def export_command(cluster: Cluster, file: Path, server: str) -> None:
     FILE shows one moment, and has every write that was acknowledged before the command began. An existing FILE is
     replaced only after the new one is complete.
     """
-    from mufakat_server.services.transfer.exporting import export_keys
-    from mufakat_server.services.transfer.target import Target
+    from mufakat_server.services.tools.transfer.exporting import export_keys
+    from mufakat_server.services.tools.transfer.target import Target
 
     export_keys(Target(cluster), file, server)
 

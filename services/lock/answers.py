@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
-from mufakat_server.services.api.answers import Answer, NotDone
+from mufakat_server.services.base.api.answers import Answer, NotDone
 
 ModeName = Literal["exclusive", "shared"]
 

@@ -9,9 +9,10 @@ from msgspec import Meta, Raw, Struct, field
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Mode, Name, NewName, check_name, check_spelling, is_exclusive, name_of
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease
-from mufakat_server.services.lock.replicated.limits import LOCKS_MAX
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.base.node.context import NodeContext
+
+from .replicated.commands import Acquire, AcquireMany, ForceRelease
+from .replicated.limits import LOCKS_MAX
 
 #: Maximum ttl and maximum wait, in seconds.
 TTL_S_MAX = 30 * 24 * 3600

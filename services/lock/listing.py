@@ -5,14 +5,15 @@ from collections.abc import Iterator
 import msgspec
 from msgspec import UNSET
 
-from mufakat_server.common.tokens import Prefixes, narrowed, page_in
-from mufakat_server.raft.yielding import in_slices
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
-from mufakat_server.services.api.search import SLICE_SIZE, search
-from mufakat_server.services.lock.answers import Listed, ListedLock, Totals, in_seconds
-from mufakat_server.services.lock.bodies import ListQuery
-from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.common.settings.tokens import Prefixes, narrowed, page_in
+from mufakat_server.raft.snapshots.yielding import in_slices
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.ranking import Cursor, first_after, format_cursor, parse_cursor
+from mufakat_server.services.base.api.search import SLICE_SIZE, search
+
+from .answers import Listed, ListedLock, Totals, in_seconds
+from .bodies import ListQuery
+from .replicated.machine import LockMachine
 
 
 async def page_of(call: Call, asked: ListQuery) -> Listed:

@@ -9,15 +9,18 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from mufakat_server.common.logs import get_logger
+from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.services.api.answers import NotKept, check, to_answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.lock import GROUP, bodies, listing
-from mufakat_server.services.lock.answers import (
+from mufakat_server.services.base.api.answers import NotKept, check, to_answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from . import GROUP, bodies, listing
+from .answers import (
     ForceReleased,
     Free,
     Granted,
@@ -33,12 +36,10 @@ from mufakat_server.services.lock.answers import (
     Valid,
     in_seconds,
 )
-from mufakat_server.services.lock.local.deadlocks import Deadlocks, visible_steps
-from mufakat_server.services.lock.local.history import LockHistory
-from mufakat_server.services.lock.local.waiting import LockWaits
-from mufakat_server.services.lock.replicated.commands import Acquire, Release, Renew
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.replicated.machine import machine_of
+from .local.deadlocks import Deadlocks, visible_steps
+from .local.history import LockHistory
+from .local.waiting import LockWaits
+from .replicated.commands import Acquire, Release, Renew
 
 _LIMIT_DETAILS = {
     "holds_max": "The limit of held locks is reached. Release some locks first.",

@@ -10,13 +10,14 @@ from typing import cast
 
 from msgspec import Struct
 
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import READ, refused
-from mufakat_server.services.api.operation import BY_STREAM, Event, File, Operations, get
-from mufakat_server.services.node.last_backup import last_backup_ms
-from mufakat_server.services.operations.groups import GroupQuery, OneGroup, requested_groups
-from mufakat_server.services.operations.maintenance import BackupQuery, backup
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import READ, refused
+from mufakat_server.services.base.api.operation import BY_STREAM, Event, File, Operations, get
+from mufakat_server.services.base.node.last_backup import last_backup_ms
+
+from .groups import GroupQuery, OneGroup, requested_groups
+from .maintenance import BackupQuery, backup
 
 #: Maximum size of one part of a backup. Encoded as base64, a part still fits into one ordinary WebSocket frame.
 PART_BYTES_MAX = 128 * 1024

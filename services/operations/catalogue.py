@@ -6,34 +6,35 @@ from typing import Any
 
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
-from mufakat_server.services.api.operation import Operations
-from mufakat_server.services.api.table import Table
-from mufakat_server.services.cache import eviction, inspecting
-from mufakat_server.services.cache import operations as cache_operations
-from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.lock import operations as lock_operations
-from mufakat_server.services.lock.local.absent_nodes import drop_absent_waiters
-from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.operations import elections, history, limits, maintenance, members, scrape, status
-from mufakat_server.services.operations.backups import operations as backup_operations
-from mufakat_server.services.operations.connections import operations as connection_operations
-from mufakat_server.services.operations.item_history import operations as item_history_operations
-from mufakat_server.services.queue import operations as queue_operations
-from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
-from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.sweeps.operations import queue as queue_table
-from mufakat_server.services.replicated.machine import (
+from mufakat_server.services.base.api.operation import Operations
+from mufakat_server.services.base.api.table import Table
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.machine import (
     ReplicatedMachine,
     ServiceMachine,
     Version0Machine,
     Version0Rules,
 )
-from mufakat_server.services.replicated.versions import KNOWN
-from mufakat_server.services.version0.cache import Version0CacheMachine
-from mufakat_server.services.version0.idempotency import Version0Table, apply_once
-from mufakat_server.services.version0.lock import Version0LockMachine
-from mufakat_server.services.version0.queue import Version0QueueMachine
+from mufakat_server.services.base.replicated.versions import KNOWN
+from mufakat_server.services.cache import eviction, inspecting
+from mufakat_server.services.cache import operations as cache_operations
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.compat.cache import Version0CacheMachine
+from mufakat_server.services.compat.idempotency import Version0Table, apply_once
+from mufakat_server.services.compat.lock import Version0LockMachine
+from mufakat_server.services.compat.queue import Version0QueueMachine
+from mufakat_server.services.lock import operations as lock_operations
+from mufakat_server.services.lock.local.absent_nodes import drop_absent_waiters
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.queue import operations as queue_operations
+from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.sweeps.operations import queue as queue_table
+
+from . import elections, history, limits, maintenance, members, prometheus, status
+from .backups import operations as backup_operations
+from .connections import operations as connection_operations
+from .item_history import operations as item_history_operations
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,7 @@ SERVICES: dict[str, Service] = {
 OPERATIONS = Table(
     [
         *status.operations,
-        *scrape.operations,
+        *prometheus.operations,
         *elections.operations,
         *history.operations,
         *members.operations,

@@ -8,11 +8,11 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from mufakat_server.common.usage import OpenConnection
-from mufakat_server.services.api.answers import Answer, NotDone
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.common.net.connection_usage import OpenConnection
+from mufakat_server.services.base.api.answers import Answer, NotDone
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
 
 LISTED_MAX = 1_000
 #: Maximum length of a client's name in the list.

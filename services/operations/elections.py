@@ -1,15 +1,16 @@
 """Implements `GET /elections`, which returns the recent elections that this node has seen.
 
-`raft.election_history` uses the node's monotonic clock. This module converts its times to wall clock time.
+`raft.reporting.election_history` uses the node's monotonic clock. This module converts its times to wall clock time.
 """
 
 from msgspec import Struct
 
-from mufakat_server.raft.election_history import ElectionRecord, StepName
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Operations, get
-from mufakat_server.services.operations.groups import GroupQuery, requested_groups
+from mufakat_server.raft.reporting.election_history import ElectionRecord, StepName
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Operations, get
+
+from .groups import GroupQuery, requested_groups
 
 operations = Operations()
 

@@ -6,15 +6,11 @@
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
+from mufakat_server.services.base.replicated.limits import WhenFull
 from mufakat_server.services.cache.local import changes, coherence, filling
-from mufakat_server.services.cache.replicated import (
-    fill_leases,
-    kept_replies,
-    last_commits,
-    removals,
-    scripts,
-    uploads,
-)
+from mufakat_server.services.cache.replicated import uploads
+from mufakat_server.services.cache.replicated.tables import fill_leases, kept_replies, last_commits, removals, scripts
 from mufakat_server.services.lock.local.deadlocks import REMEMBERED_MAX
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
@@ -23,8 +19,6 @@ from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE
 from mufakat_server.services.queue.replicated.limits import CONSUMERS_MAX, LABEL_BYTES_MAX, LABEL_BYTES_PER_QUEUE_MAX
 from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
 from mufakat_server.services.queue.sweeps.state import SWEEPS_MAX
-from mufakat_server.services.replicated.cancellations import PENDING_MAX
-from mufakat_server.services.replicated.limits import WhenFull
 
 
 class FixedLimit(NamedTuple):

@@ -5,8 +5,8 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.parsers import GROUPS
-from mufakat_server.services.api.call import Call
+from mufakat_server.common.settings.parsers import GROUPS
+from mufakat_server.services.base.api.call import Call
 
 #: The enum only documents the names in the JSON schema. `single_group` validates the value.
 GroupName = Annotated[str, Meta(extra_json_schema={"enum": [*GROUPS]})]

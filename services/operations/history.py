@@ -11,14 +11,15 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mufakat_server.common.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, Rates
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Operations, get
-from mufakat_server.services.api.table import Table
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.operations.requests import Requests
+from mufakat_server.common.telemetry.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, Rates
+from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.table import Table
+from mufakat_server.services.base.node.context import NodeContext
+
+from .request_metrics import Requests
 
 operations = Operations()
 

@@ -1,7 +1,7 @@
 """Implements the operations that return 15 minutes of metrics for one lock, one queue or one cache key prefix.
 
-They use POST, because the first request for an item starts its recording (`common.item_history`). They read only
-this node's samples, so they work without a leader.
+They use POST, because the first request for an item starts its recording (`common.telemetry.item_history`). They read
+only this node's samples, so they work without a leader.
 """
 
 from collections.abc import Mapping
@@ -9,17 +9,18 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mufakat_server.common.history import INTERVAL_SECONDS
-from mufakat_server.common.item_history import ItemHistory
 from mufakat_server.common.names import Name, check_name
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Operations, post
+from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
+from mufakat_server.common.telemetry.item_history import ItemHistory
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Operations, post
 from mufakat_server.services.cache.local.history import PrefixHistory
 from mufakat_server.services.lock.bodies import LockBody, key_of
 from mufakat_server.services.lock.local.history import LockHistory
-from mufakat_server.services.operations.history import last_sample_at
 from mufakat_server.services.queue.local.history import QueueHistory
+
+from .history import last_sample_at
 
 #: Maximum length of a prefix. It is larger than any key length that a node's settings can allow.
 PREFIX_LENGTH_MAX = 16_384

@@ -1,6 +1,6 @@
 """Implements `/admin/limits`, which shows and changes the limits of this node's groups.
 
-A change is one log entry (`services.replicated.limits`), so all nodes apply it at the same index. Null resets a
+A change is one log entry (`services.base.replicated.limits`), so all nodes apply it at the same index. Null resets a
 limit to its default. A lower limit removes no data, except cached values and responses kept for idempotent retries.
 """
 
@@ -12,19 +12,20 @@ import msgspec
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.logs import SparseLog, get_logger
-from mufakat_server.common.metrics import Sample
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
+from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.services.api.answers import Answer, NotKept, done_of
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
-from mufakat_server.services.operations.groups import GroupName, GroupQuery, requested_groups, single_group
-from mufakat_server.services.replicated.idempotency import ARCHIVE_FULL_TOPIC
-from mufakat_server.services.replicated.limits import Limit, SetLimits, WhenFull
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.idempotency import ARCHIVE_FULL_TOPIC
+from mufakat_server.services.base.replicated.limits import Limit, SetLimits, WhenFull
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from .fixed_limits import FIXED_LIMITS
+from .groups import GroupName, GroupQuery, requested_groups, single_group
 
 logger = get_logger("services.node.limits")
 operations = Operations()

@@ -13,24 +13,25 @@ from typing import Annotated
 from msgspec import Meta
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.logs import get_logger
+from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.snapshots.yielding import in_slices
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
-from mufakat_server.raft.yielding import in_slices
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import READ, refused
-from mufakat_server.services.api.operation import File, Operations, get, post
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.environment import Environment
-from mufakat_server.services.node.exit_reasons import describe
-from mufakat_server.services.node.last_backup import record_backup
-from mufakat_server.services.operations.groups import GroupQuery, OneGroup, single_group
-from mufakat_server.services.replicated.machine import VERSION_0_CHUNK, machine_of
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import READ, refused
+from mufakat_server.services.base.api.operation import File, Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.environment import Environment
+from mufakat_server.services.base.node.exit_reasons import describe
+from mufakat_server.services.base.node.last_backup import record_backup
+from mufakat_server.services.base.replicated.machine import VERSION_0_CHUNK, machine_of
+from mufakat_server.services.base.version import VERSION
+
+from .groups import GroupQuery, OneGroup, single_group
 
 #: Maximum number of backups and hashes, in total, that run concurrently on one node.
 COPIES_MAX = 4

@@ -10,17 +10,18 @@ from typing import Annotated, Any, ClassVar, Literal
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.logs import get_logger
-from mufakat_server.common.parsers import join_address, parse_address, parse_node_id
+from mufakat_server.common.settings.parsers import join_address, parse_address, parse_node_id
+from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError
 from mufakat_server.raft.membership import ADD, REMOVE
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.peer_messages import MemberChange
-from mufakat_server.services.api.answers import Answer, NotDone
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import READ, refused, sentence_of
-from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.operations.groups import GroupName, GroupQuery, requested_groups
+from mufakat_server.services.base.api.answers import Answer, NotDone
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import READ, refused, sentence_of
+from mufakat_server.services.base.api.operation import Operations, get, post
+
+from .groups import GroupName, GroupQuery, requested_groups
 
 logger = get_logger("services.node.members")
 operations = Operations()

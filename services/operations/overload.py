@@ -5,8 +5,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mufakat_server.raft.status import NodeStatus
-from mufakat_server.services.node.pauses import RecentPauses
+from mufakat_server.raft.reporting.status import NodeStatus
+from mufakat_server.services.base.node.event_loop_pauses import RecentPauses
 
 #: Recurring pauses of this total length are an overload. It is 5% of the observed minute.
 OVERLOAD_MS = 3_000

@@ -7,9 +7,9 @@ has no rule here. That makes a new operation safe by default.
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from mufakat_server.services.api.access import check_names, name_refused, out_of_bounds
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Operation
+from mufakat_server.services.base.api.access import check_names, name_refused, out_of_bounds
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Operation
 from mufakat_server.services.cache.databases import stored_prefixes
 from mufakat_server.services.queue.bodies import QUEUE_DEFAULT, message_id_of
 from mufakat_server.services.queue.ownership import check_messages, check_move

@@ -9,12 +9,13 @@ from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import replace
 from typing import Any
 
-from mufakat_server.common.config import Settings
-from mufakat_server.services.api.audit import AuditEntry
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Kind, Operation
-from mufakat_server.services.api.table import Table
-from mufakat_server.services.operations.prefix_rules import check_request
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.services.base.api.audit import AuditEntry
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Kind, Operation
+from mufakat_server.services.base.api.table import Table
+
+from .prefix_rules import check_request
 
 
 def restricted(table: Table, settings: Settings) -> Table:

@@ -11,20 +11,21 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.raft.core.types import Role
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.api.operation import Operations, get
-from mufakat_server.services.api.other_nodes import members_of
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.pauses import RecentPauses
-from mufakat_server.services.operations.overload import Overload, overload_of
-from mufakat_server.services.replicated.machine import machine_of
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.other_nodes import members_of
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.event_loop_pauses import RecentPauses
+from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.version import VERSION
+
+from .overload import Overload, overload_of
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
-    from mufakat_server.raft.status import NodeStatus
+    from mufakat_server.raft.reporting.status import NodeStatus
 
 RoleName = Literal["follower", "candidate", "leader"]
 

@@ -5,7 +5,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from mufakat_server.services.api.answers import Answer, NotDone
+from mufakat_server.services.base.api.answers import Answer, NotDone
 
 State = Literal["ready", "in_flight", "delayed", "dead"]
 

@@ -15,21 +15,11 @@ from msgspec import Meta, Raw, Struct, field
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
-from mufakat_server.services.queue.answers import State
-from mufakat_server.services.queue.replicated.arrivals import PLAIN
-from mufakat_server.services.queue.replicated.commands import (
-    Ack,
-    AckBatch,
-    AckThen,
-    Cancel,
-    Enqueue,
-    EnqueueBatch,
-    More,
-    Nack,
-    NewFields,
-    Purge,
-)
-from mufakat_server.services.queue.replicated.limits import (
+
+from .answers import State
+from .replicated.arrivals import PLAIN
+from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, More, Nack, NewFields, Purge
+from .replicated.limits import (
     BATCH_MAX,
     DELAY_MS_MAX,
     HEADERS_BYTES_MAX,
@@ -40,8 +30,8 @@ from mufakat_server.services.queue.replicated.limits import (
     VISIBILITY_MS_MAX,
     WAIT_MS_MAX,
 )
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
-from mufakat_server.services.queue.replicated.queries import STATES, Cursor, parse_cursor
+from .replicated.messages import DEAD, DELAYED, READY
+from .replicated.queries import STATES, Cursor, parse_cursor
 
 QUEUE_DEFAULT = "default"
 

@@ -7,9 +7,10 @@ from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, check_name
-from mufakat_server.services.queue.bodies import QUEUE_DEFAULT, Delay, Ttl, Visibility, check_queue, milliseconds
-from mufakat_server.services.queue.replicated.commands import Configure
-from mufakat_server.services.queue.replicated.limits import (
+
+from .bodies import QUEUE_DEFAULT, Delay, Ttl, Visibility, check_queue, milliseconds
+from .replicated.commands import Configure
+from .replicated.limits import (
     BYTES_PER_QUEUE_MAX,
     DEDUP_WINDOW_MS_MAX,
     DELIVERIES_MAX_MAX,

@@ -9,16 +9,17 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, Struct
 
-from mufakat_server.common.tokens import Prefixes, narrowed
-from mufakat_server.raft.yielding import in_slices
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
-from mufakat_server.services.queue.answers import Listed, QueueState, Totals
-from mufakat_server.services.queue.replicated import queries
-from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
-from mufakat_server.services.queue.replicated.messages import ENDLESS_MS
-from mufakat_server.services.queue.replicated.state import Queue, labels_bytes
-from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.common.settings.tokens import Prefixes, narrowed
+from mufakat_server.raft.snapshots.yielding import in_slices
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.ranking import Cursor, first_after, format_cursor, parse_cursor
+
+from .answers import Listed, QueueState, Totals
+from .replicated import queries
+from .replicated.life_cycle import QueueStore
+from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
+from .replicated.messages import ENDLESS_MS
+from .replicated.state import Queue, labels_bytes
 
 #: Number of queues in one slice of the scan.
 SLICE_SIZE = 200

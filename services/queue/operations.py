@@ -11,16 +11,18 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET, Raw
 
-from mufakat_server.common.metrics import Sample
 from mufakat_server.common.names import check_name
+from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.answers import NotKept, check, done_of, to_answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import BY_STREAM, Event, Operations, get, post
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.queue import GROUP, bodies, listing
-from mufakat_server.services.queue.answers import (
+from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import BY_STREAM, Event, Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from . import GROUP, bodies, listing
+from .answers import (
     Acknowledged,
     AcknowledgedMany,
     Cancelled,
@@ -45,21 +47,15 @@ from mufakat_server.services.queue.answers import (
     deliveries_of,
     with_raw_payloads,
 )
-from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
-from mufakat_server.services.queue.local.consuming import UndeliveredMessages, consume, consumer_args, store_of
-from mufakat_server.services.queue.local.dates import replicate_dated
-from mufakat_server.services.queue.local.history import QueueHistory
-from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_enqueued, measure
-from mufakat_server.services.queue.local.retention import configure_audited, preview
-from mufakat_server.services.queue.local.subscribing import (
-    AbandonedDeliveries,
-    attach_delivery,
-    subscribe,
-    update_unacked,
-)
-from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated import commands, queries
-from mufakat_server.services.replicated.machine import machine_of
+from .config_bodies import ConfigBody, configure_of
+from .local.consuming import UndeliveredMessages, consume, consumer_args, store_of
+from .local.dates import replicate_dated
+from .local.history import QueueHistory
+from .local.metrics import Deliveries, count_deliveries, count_enqueued, measure
+from .local.retention import configure_audited, preview
+from .local.subscribing import AbandonedDeliveries, attach_delivery, subscribe, update_unacked
+from .local.waiting import WaitLists
+from .replicated import commands, queries
 
 #: The errors of a write, plus `not_ready`: the request uses a field that some nodes are too old to support.
 _WRITE = (*WRITE, *LATER)

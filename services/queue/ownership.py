@@ -7,12 +7,13 @@ race is harmless: at worst the request removes the message, which the client was
 
 from collections.abc import Sequence
 
-from mufakat_server.services.api.access import out_of_bounds
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.queue.bodies import message_id_of
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
-from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.base.api.access import out_of_bounds
+from mufakat_server.services.base.api.call import Call
+
+from .bodies import message_id_of
+from .local.consuming import store_of
+from .replicated.life_cycle import QueueStore
+from .replicated.messages import IN_FLIGHT
 
 #: A message id, and the receipt of one of its deliveries if the request has one.
 Named = tuple[int, str | None]

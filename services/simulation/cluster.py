@@ -19,10 +19,11 @@ from typing import Any, NoReturn, TypeVar
 import mufakat.sync
 from mufakat.testing import GROUPS, WAIT_SECONDS_MAX, ClusterFailed, Failover, SimulatedCluster
 from mufakat_server.services.queue.local import consuming
-from mufakat_server.services.simulation.node import Node
-from mufakat_server.services.simulation.skipping import Skipping
-from mufakat_server.services.simulation.stdlib_patches import clocks_of, replaced, seeded_random, threads_of
-from mufakat_server.services.simulation.world import World, open_world
+
+from .node import Node
+from .skipping import Skipping
+from .stdlib_patches import clocks_of, replaced, seeded_random, threads_of
+from .world import World, open_world
 
 Result = TypeVar("Result")
 

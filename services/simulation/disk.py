@@ -23,10 +23,11 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from mufakat_server.common.disk_space import DiskSpace
+from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.raft.storage.files import Files
-from mufakat_server.services.simulation.inodes import Directory, Inode, Node, PowerLoss
+
+from .inodes import Directory, Inode, Node, PowerLoss
 
 #: The capacity that the disk reports. Usage is not tracked; a test sets `is_full` or `free_bytes`.
 CAPACITY_BYTES = 1 << 30

@@ -3,7 +3,7 @@
 Each file and directory has a cached state, which a process reads, and a durable state. A list holds the unsynced
 changes. A sync applies only these changes to the durable state, and need not copy the whole file.
 
-A power loss picks one of the outcomes that tests/storage/power_loss.py enumerates:
+A power loss picks one of the outcomes that tests/raft/storage/power_loss.py enumerates:
 
 - Each sector keeps its first N unsynced writes and loses the rest. N is chosen separately for each sector.
 - Or one sector of a file is torn (partly written). All earlier writes are then kept, and all later writes are lost.

@@ -27,7 +27,7 @@ from itertools import count
 from random import Random
 from typing import Any, TypeVar, TypeVarTuple, Unpack
 
-from mufakat_server.services.simulation.clock import ComputerClock
+from .clock import ComputerClock
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")

@@ -19,8 +19,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from mufakat_server.services.simulation.loop import Process, WorldLoop
-from mufakat_server.services.simulation.sockets import RESEND_US_MAX, RESEND_US_MIN, Socket, os_error
+from .loop import Process, WorldLoop
+from .sockets import RESEND_US_MAX, RESEND_US_MIN, Socket, os_error
 
 #: Default limit of open sockets per process.
 DESCRIPTORS_MAX = 1 << 20

@@ -15,17 +15,18 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from mufakat_server.common.config import Settings
-from mufakat_server.common.disk_space import DiskSpace
-from mufakat_server.common.scheduler import SchedulerCounts
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.system.cpu_pressure import SchedulerCounts
+from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.services.app import serve
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.environment import Environment
-from mufakat_server.services.simulation.clock import ComputerClock
-from mufakat_server.services.simulation.disk import Disk
-from mufakat_server.services.simulation.loop import ROUND_US, Process, State, WorldLoop
-from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Network
-from mufakat_server.services.simulation.threads import SimulatedThreads
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.environment import Environment
+
+from .clock import ComputerClock
+from .disk import Disk
+from .loop import ROUND_US, Process, State, WorldLoop
+from .network import DESCRIPTORS_MAX, Network
+from .threads import SimulatedThreads
 
 #: Wall clock at the start of the simulation (2026-01-01), in microseconds.
 WALL_BEGINNING_US = 1_767_225_600_000_000

@@ -18,10 +18,11 @@ from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.apply import is_blocked
-from mufakat_server.services.simulation.loop import Timer
+
+from .loop import Timer
 
 if TYPE_CHECKING:
-    from mufakat_server.services.simulation.world import World
+    from .world import World
 
 #: Interval between the checks for a possible skip.
 CHECK_US = 5_000
@@ -56,11 +57,11 @@ CLOCK_READERS = {"fire_schedules", "report_dates"}
 CALLS = {
     "aiohttp.helpers._weakref_handle",
     "aiohttp.web_protocol.RequestHandler._process_keepalive",
-    "mufakat_server.common.listener.Listener._check_all",
-    "mufakat._websocket.WebSocketLink._check_timeouts",
+    "mufakat_server.common.net.listener.Listener._check_all",
+    "mufakat._connection.websocket.WebSocketLink._check_timeouts",
     "mufakat_server.raft.alarm.Alarm._on_timer",
     "mufakat_server.raft.transport.stream.Stream._ping",
-    "mufakat_server.services.http.stream.stream.Stream._ping",
+    "mufakat_server.services.protocols.http.stream.stream.Stream._ping",
     "mufakat_server.services.simulation.network.Network.connect.<locals>.ask",
 }
 

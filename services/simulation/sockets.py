@@ -14,7 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Protocol
 
-from mufakat_server.services.simulation.loop import Process, State, WorldLoop
+from .loop import Process, State, WorldLoop
 
 SEND_BUFFER_BYTES = 64 << 10
 RECEIVE_BUFFER_BYTES = 128 << 10

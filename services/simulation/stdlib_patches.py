@@ -17,7 +17,8 @@ from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 from mufakat._threads import Threads
-from mufakat_server.services.simulation.world import World
+
+from .world import World
 
 
 @contextmanager

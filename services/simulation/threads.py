@@ -15,8 +15,9 @@ from typing import Any, Generic, TypeVar
 
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
 
-from mufakat_server.common.runtime import settle
-from mufakat_server.services.simulation.loop import Process, WorldLoop
+from mufakat_server.common.system.runtime import settle
+
+from .loop import Process, WorldLoop
 
 Item = TypeVar("Item")
 

@@ -14,10 +14,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from mufakat_server.common.runtime import settle
-from mufakat_server.services.simulation.loop import Process
-from mufakat_server.services.simulation.network import Host, Listening, Network
-from mufakat_server.services.simulation.sockets import PROBING, Socket, os_error
+from mufakat_server.common.system.runtime import settle
+
+from .loop import Process
+from .network import Host, Listening, Network
+from .sockets import PROBING, Socket, os_error
 
 #: Maximum number of bytes in one `data_received` call.
 READ_BYTES_MAX = 256 << 10

@@ -43,13 +43,14 @@ from unittest.mock import patch
 
 import structlog
 
-from mufakat_server.common.config import Settings, load_settings
-from mufakat_server.services.simulation.clock import ComputerClock
-from mufakat_server.services.simulation.loop import Process, WorldLoop
-from mufakat_server.services.simulation.network import Host, Network
-from mufakat_server.services.simulation.node import Node
-from mufakat_server.services.simulation.threads import SimulatedThreads
-from mufakat_server.services.simulation.transports import Sockets, close_real_sockets
+from mufakat_server.common.settings.config import Settings, load_settings
+
+from .clock import ComputerClock
+from .loop import Process, WorldLoop
+from .network import Host, Network
+from .node import Node
+from .threads import SimulatedThreads
+from .transports import Sockets, close_real_sockets
 
 Result = TypeVar("Result")
 

@@ -9,7 +9,7 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.api.operation import Kind
+from mufakat_server.services.base.api.operation import Kind
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.access.tools import ADMIN, USERS, filled, variants
 

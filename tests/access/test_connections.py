@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mufakat_server.common.usage import RATE_SECONDS, Usage
+from mufakat_server.common.net.connection_usage import RATE_SECONDS, Usage
 from tests.access.tools import ADMIN, CLIENT, LIMITED, OWN, Site
 from tests.helpers import eventually
 

@@ -12,7 +12,7 @@ import mufakat
 from mufakat.taskiq import MufakatResultBackend
 from tests.access.tools import LIMITED, OWN, SECOND
 from tests.helpers import eventually
-from tests.library import test_celery_program
+from tests.library.frameworks import test_celery_program
 from tests.redis_clients.work import redis_ports
 
 pytestmark = pytest.mark.cluster

@@ -8,11 +8,11 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.redis import commands  # noqa: F401 - registers the commands
-from mufakat_server.services.redis.rdb.payloads import encode
-from mufakat_server.services.redis.table import COMMANDS
+from mufakat_server.services.protocols.redis import commands  # noqa: F401 - registers the commands
+from mufakat_server.services.protocols.redis.rdb.payloads import encode
+from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.access.tools import ADMIN, OTHER, OWN, USERS, filled, variants
-from tests.services.redis.tools import Refused
+from tests.services.protocols.redis.tools import Refused
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -10,7 +10,7 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.services.sqs.table import OPERATIONS
+from mufakat_server.services.protocols.sqs.table import OPERATIONS
 from tests.access.tools import ADMIN, OTHER, OWN, USERS, filled, variants
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

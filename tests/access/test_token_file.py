@@ -8,14 +8,14 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
-from mufakat_server.common.config import SettingsError, load_settings
+from mufakat_server.common.settings.config import SettingsError, load_settings
 from mufakat_server.services.app import create_app, serve
-from mufakat_server.services.node import token_watch
-from mufakat_server.services.node.environment import SYSTEM
+from mufakat_server.services.base.node import token_watch
+from mufakat_server.services.base.node.environment import SYSTEM
 from tests.access.tools import ADMIN, CLIENT, LIMITED, OTHER, OWN, Site, User
 from tests.cluster.tools import free_node_port, free_port
 from tests.helpers import eventually
-from tests.services.redis.tools import RedisClient
+from tests.services.protocols.redis.tools import RedisClient
 
 pytestmark = pytest.mark.long
 

@@ -13,8 +13,8 @@ from botocore.credentials import Credentials
 
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.redis_clients.work import redis_ports
-from tests.services.redis.tools import RedisClient
-from tests.services.sqs.requests import parsed, serialized
+from tests.services.protocols.redis.tools import RedisClient
+from tests.services.protocols.sqs.requests import parsed, serialized
 
 ROLES = ("public", "reader", "client", "admin")
 #: Names with `OWN` or `SECOND` belong to the limited tokens. `OTHER` sorts between the two.

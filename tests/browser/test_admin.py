@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from mufakat_server.services.launcher.nodes import stop_nodes
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.browser.tools import (
     check_on_all_screens,
     edit_bodies,

@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from mufakat_server.raft.storage.backup import verify_backup
-from mufakat_server.services.launcher.nodes import stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.browser.tools import error_of, replace_responses, rewrite_responses
 from tests.cluster.tools import ask, running_cluster
 

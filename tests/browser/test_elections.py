@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from mufakat_server.services.launcher.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, edit_bodies
 from tests.cluster.skewed_node import SKEW_SECONDS
 from tests.cluster.tools import Cluster, call, patched_cluster, running_cluster, wait_until

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, WebSocketRoute, expect
 
-from mufakat_server.services.launcher.members import scale
-from mufakat_server.services.launcher.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.members import scale
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import check_on_all_screens, edit_bodies
 from tests.cluster.tools import ask
-from tests.services.test_overload import overloaded
+from tests.services.operations.test_overload import overloaded
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 

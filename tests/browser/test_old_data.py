@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from mufakat_server.services.launcher.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, edit_bodies, error_of, replace_responses
 from tests.cluster.tools import ask, call
 

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 from playwright.sync_api import expect
 
-from mufakat_server.services.launcher.local import SERVE_COMMAND
-from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.tools.launcher.backends.local import SERVE_COMMAND
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
 from tests.browser.tools import error_of, replace_responses
 from tests.cluster.tools import ask
 

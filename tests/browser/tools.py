@@ -9,7 +9,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Page
 
-from mufakat_server.services.api.errors import refused
+from mufakat_server.services.base.api.errors import refused
 from tests.cluster.tools import ask
 
 #: A name that would run a script if the page treated it as HTML.

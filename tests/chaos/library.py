@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import mufakat
-from mufakat_server.common.runtime import run
+from mufakat_server.common.system.runtime import run
 from tests.chaos.faults import Faults, faulty_nodes
 
 PROGRAMS = 20

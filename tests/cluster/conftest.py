@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, up
 from tests.cluster.tools import NODES, STUB, Cluster, cluster_in, free_port_offset, running_cluster
 
 

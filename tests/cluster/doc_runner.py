@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.tools.launcher.home import Home
 from tests.cluster.tools import ROOT, kill_nodes_of
 
 #: Timeout of one command. `make up` fails after 90 seconds without progress.

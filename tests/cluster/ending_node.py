@@ -14,10 +14,10 @@ from collections.abc import Callable
 from importlib.abc import MetaPathFinder
 from pathlib import Path
 
-from mufakat_server.common.log_file import LogFile
+from mufakat_server.common.telemetry.log_file import LogFile
 from mufakat_server.raft.storage.files import RealFile
-from mufakat_server.services import process
 from mufakat_server.services.cli.main import main
+from mufakat_server.services.server import process
 
 FOLDER = Path(os.environ["MUFAKAT_DATA_DIR"]).parent
 

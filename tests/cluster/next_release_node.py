@@ -11,10 +11,10 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, WRITE
-from mufakat_server.services.api.operation import post
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, WRITE
+from mufakat_server.services.base.api.operation import post
 from mufakat_server.services.lock.operations import lock
 from tests.services.releases import NEXT, NextLockMachine, Take
 

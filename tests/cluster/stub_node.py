@@ -23,7 +23,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from mufakat_server.services.process_file import INHERITED_VARIABLE, take_process
+from mufakat_server.services.server.process_file import INHERITED_VARIABLE, take_process
 
 NODE_ID = os.environ["MUFAKAT_NODE_ID"]
 GROUPS = os.environ["MUFAKAT_GROUPS"].split(",")

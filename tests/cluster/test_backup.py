@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.backups import take_backup
-from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
-from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.nodes import start_nodes
-from mufakat_server.services.launcher.restoring import restore_cluster, restore_node
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, UsageError
+from mufakat_server.services.tools.launcher.recovery.backups import take_backup
+from mufakat_server.services.tools.launcher.recovery.restoring import restore_cluster, restore_node
 from tests.cluster.load import Clients
 from tests.cluster.tools import GROUPS, NODES, Cluster, ask, call, cluster_in, replicas_agree, wait_until
 from tests.services.backups import backup_in

@@ -5,7 +5,7 @@ from shutil import which
 
 import pytest
 
-from mufakat_server.services.launcher.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.helpers import code_blocks
 
 pytestmark = pytest.mark.cluster

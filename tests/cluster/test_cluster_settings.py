@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.common.config import SETTINGS
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.configuring import set_settings, show_settings
-from mufakat_server.services.launcher.errors import Conflict, UsageError
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import LauncherContext, down, up
-from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
-from mufakat_server.services.launcher.settings import OWN_VARIABLES, SHARED
-from mufakat_server.services.launcher.status import status_text
+from mufakat_server.common.settings.config import SETTINGS
+from mufakat_server.services.tools.launcher.commands.configuring import set_settings, show_settings
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import status_text
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, down, up
+from mufakat_server.services.tools.launcher.errors import Conflict, UsageError
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.settings import OWN_VARIABLES, SHARED
 from tests.cluster.tools import mufakat
 
 TOKENS = "admin:an-admin-token"

@@ -7,10 +7,10 @@ import pytest
 import yaml
 
 from mufakat_server.services.cli.main import main
-from mufakat_server.services.launcher.home import Record, new_cluster
-from mufakat_server.services.launcher.redis_ports import redis_port, redis_site
-from mufakat_server.services.launcher.settings import SHARED
-from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.services.tools.launcher.home import Record, new_cluster
+from mufakat_server.services.tools.launcher.redis_ports import redis_port, redis_site
+from mufakat_server.services.tools.launcher.settings import SHARED
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.cluster.tools import ROOT
 
 COMPOSE_FILES = {"separated": "docker-compose.yml", "combined": "docker-compose.combined.yml"}

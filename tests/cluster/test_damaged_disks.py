@@ -1,15 +1,15 @@
-"""Tests real nodes with corrupted or lost disks. For full disks, see `tests/node/test_disk_faults.py`."""
+"""Tests real nodes with corrupted or lost disks. For full disks, see `tests/raft/node/test_disk_faults.py`."""
 
 import shutil
 from typing import Any
 
 import pytest
 
-from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
-from mufakat_server.services.launcher.repair import repair_node
-from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes
+from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.inspection.calls import Calls
+from mufakat_server.services.tools.launcher.recovery.repair import repair_node
+from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.load import Clients
 from tests.cluster.tools import GROUPS, NODES, Cluster, ask, call, mufakat, reasons, replicas_agree, wait_until
 from tests.services.disks import damage_log

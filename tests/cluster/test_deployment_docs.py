@@ -17,8 +17,8 @@ import yaml
 
 from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.cli.node_settings import take_env_file
-from mufakat_server.services.launcher.access import own_address
-from mufakat_server.services.launcher.containers import OTHER_VOLUMES
+from mufakat_server.services.tools.launcher.access import own_address
+from mufakat_server.services.tools.launcher.backends.containers import OTHER_VOLUMES
 from tests.cluster.doc_runner import DocRunner
 from tests.cluster.tools import COMMAND, ROOT, free_node_port, is_ready, wait_until
 from tests.helpers import code_blocks

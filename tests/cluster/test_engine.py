@@ -1,4 +1,5 @@
-"""Tests the commands and the output of services/launcher/engine.py and containers.py with a fake `docker`."""
+"""Tests the commands and the output of services/tools/launcher/backends/docker_engine.py and containers.py with a
+fake `docker`."""
 
 import os
 import re
@@ -8,12 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher import containers, printing
-from mufakat_server.services.launcher.containers import DockerBackend
-from mufakat_server.services.launcher.engine import FAILURE_LINES, Engine, follow_docker, run_logged
-from mufakat_server.services.launcher.errors import ClusterError, Conflict
-from mufakat_server.services.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.launcher.log_view import LogView
+from mufakat_server.services.tools.launcher import printing
+from mufakat_server.services.tools.launcher.backends import containers
+from mufakat_server.services.tools.launcher.backends.containers import DockerBackend
+from mufakat_server.services.tools.launcher.backends.docker_engine import (
+    FAILURE_LINES,
+    Engine,
+    follow_docker,
+    run_logged,
+)
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
+from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
+from mufakat_server.services.tools.launcher.logs.view import LogView
 from tests.cluster.tools import free_port_offset, wait_until
 
 #: A verbose fake `docker` that is controlled by files in its directory. `code` has the exit code, `ps` the

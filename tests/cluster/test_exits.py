@@ -1,4 +1,5 @@
-"""Tests that each end of a node leaves a reason in its log and in `mufakat status` (services/launcher/exits.py)."""
+"""Tests that each end of a node leaves a reason in its log and in `mufakat status`
+(services/tools/launcher/logs/exits.py)."""
 
 import json
 import os
@@ -7,12 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from mufakat_server.common.start_mark import start_mark
-from mufakat_server.services import last_run
-from mufakat_server.services.last_run import LAST_RUN_NAME, REASON_LENGTH_MAX, Run, load_run, save_run
-from mufakat_server.services.launcher.exits import Exit, container_exit, process_exit
-from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
-from mufakat_server.services.process_file import LockState
+from mufakat_server.common.system.start_mark import start_mark
+from mufakat_server.services.server import last_run
+from mufakat_server.services.server.last_run import LAST_RUN_NAME, REASON_LENGTH_MAX, Run, load_run, save_run
+from mufakat_server.services.server.process_file import LockState
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes
+from mufakat_server.services.tools.launcher.logs.exits import Exit, container_exit, process_exit
 from tests.cluster.load import Clients
 from tests.cluster.tools import NODES, Cluster, mark, mufakat, patched_cluster, running, wait_until
 

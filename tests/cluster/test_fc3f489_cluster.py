@@ -1,4 +1,4 @@
-"""Tests the current commands on a cluster that release fc3f489 started (services/version0/pid_files.py).
+"""Tests the current commands on a cluster that release fc3f489 started (services/compat/pid_files.py).
 
 The tests build the home directory in the layout of that release and use stub nodes (`stub_node.py`).
 """
@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from mufakat_cli import connection as asking
-from mufakat_server.common.start_mark import start_mark
-from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.errors import Conflict
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
-from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.launcher.processes import holder
-from mufakat_server.services.launcher.topology import COMBINED, Node
+from mufakat_server.common.system.start_mark import start_mark
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.errors import Conflict
+from mufakat_server.services.tools.launcher.inspection.calls import Calls
+from mufakat_server.services.tools.launcher.processes import holder
+from mufakat_server.services.tools.launcher.topology import COMBINED, Node
 from tests.cluster.tools import NODES, STUB, call, free_port_offset, is_ready, mufakat, running, states, wait_until
 
 pytestmark = pytest.mark.long

@@ -9,14 +9,14 @@ import pytest
 
 from docker.monitoring import server
 from mufakat import testing
-from mufakat_server.common.start_mark import start_mark
-from mufakat_server.services.launcher import engine
+from mufakat_server.common.system.start_mark import start_mark
+from mufakat_server.services.tools.launcher.backends import docker_engine
 from tests.cluster.tools import free_port, wait_until
 from tests.helpers import WITHIN_SECONDS
 
 
 def build_image(folder):
-    engine.run_logged(("sleep", "600"), "Building", log_path=folder / "log")
+    docker_engine.run_logged(("sleep", "600"), "Building", log_path=folder / "log")
 
 
 def start_prometheus(folder):
@@ -35,7 +35,7 @@ def test_interrupt_inside_popen_ends_the_child_and_does_not_hang(program, tmp_pa
     (tmp_path / "prometheus").write_text("#!/bin/sh\nexec sleep 600\n")
     (tmp_path / "prometheus").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
-    monkeypatch.setattr(engine, "INTERRUPTED_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(docker_engine, "INTERRUPTED_SECONDS_MAX", 0.05)
     monkeypatch.setattr(server, "STOP_SECONDS_MAX", 0.05)
     monkeypatch.setattr(testing, "STOP_SECONDS_MAX", 0.05)
     children, interrupted = [], threading.Event()

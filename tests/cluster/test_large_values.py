@@ -11,10 +11,10 @@ import redis
 
 import mufakat
 from mufakat_server.services.cache.databases import name_in
-from mufakat_server.services.launcher.backups import take_backup
-from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.redis_ports import redis_port
-from mufakat_server.services.launcher.restoring import restore_cluster
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.recovery.backups import take_backup
+from mufakat_server.services.tools.launcher.recovery.restoring import restore_cluster
+from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from tests.cluster.tools import ask, kill_process_of, replicas_agree, running_cluster, wait_raised, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]

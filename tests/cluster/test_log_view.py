@@ -1,4 +1,4 @@
-"""Tests services/launcher/log_view.py and log_tail.py, which merge and format the logs of several nodes."""
+"""Tests services/tools/launcher/logs/view.py and log_tail.py, which merge and format the logs of several nodes."""
 
 import io
 import json
@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from mufakat_server.services.launcher.log_tail import TAIL_BYTES, LogTail
-from mufakat_server.services.launcher.log_view import LogLine, LogView, by_time, wants_colours
+from mufakat_server.services.tools.launcher.logs.tail import TAIL_BYTES, LogTail
+from mufakat_server.services.tools.launcher.logs.view import LogLine, LogView, by_time, wants_colours
 
 
 def raw(second: float, event: str, **fields: object) -> str:

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.storage.cluster import load_cluster_id
-from mufakat_server.services.launcher.access import call as ask_once
-from mufakat_server.services.launcher.cluster_view import ClusterMember, cluster_view_of
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
-from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.launcher.status import state_of
-from mufakat_server.services.process_file import probe_lock
+from mufakat_server.services.server.process_file import probe_lock
+from mufakat_server.services.tools.launcher.access import call as ask_once
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import state_of
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, cluster_view_of
 from tests.cluster.tools import COMMAND, GROUPS, Cluster, ask, call, mufakat, reasons, wait_until
 
 pytestmark = pytest.mark.cluster

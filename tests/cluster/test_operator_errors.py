@@ -16,18 +16,19 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.raft.storage.cluster import save_cluster_id
-from mufakat_server.services.launcher import access, home, waiting
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.configuring import set_settings
-from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError, format_os_error
-from mufakat_server.services.launcher.home import STARTING, UP, Home, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.members import Target, add_member
-from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.launcher.processes import is_port_free
-from mufakat_server.services.launcher.status import status_text
-from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.process_file import probe_lock
+from mufakat_server.services.server.process_file import probe_lock
+from mufakat_server.services.tools.launcher import access, home
+from mufakat_server.services.tools.launcher.commands.configuring import set_settings
+from mufakat_server.services.tools.launcher.commands.members import Target, add_member
+from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import status_text
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, UsageError, format_os_error
+from mufakat_server.services.tools.launcher.home import STARTING, UP, Home, Record, new_cluster
+from mufakat_server.services.tools.launcher.inspection import waiting
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.processes import is_port_free
+from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import (
     NODES,
     STUB,
@@ -48,9 +49,9 @@ from tests.cluster.tools import (
 CUT_OFF = """
 import os, sys
 from pathlib import Path
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
-from mufakat_server.services.launcher.local import LocalBackend
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, up
+from mufakat_server.services.tools.launcher.backends.local import LocalBackend
 
 home, offset, after, number, stub = Path(sys.argv[1]), *map(int, sys.argv[2:5]), sys.argv[5]
 real, started = LocalBackend.start, []
@@ -242,7 +243,7 @@ def test_down_works_on_a_full_disk(stubs, monkeypatch):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(home, "write_file", full)
-    monkeypatch.setattr("mufakat_server.services.launcher.local.reserve", full)
+    monkeypatch.setattr("mufakat_server.services.tools.launcher.backends.local.reserve", full)
 
     down(stubs, wipe=False)
 
@@ -317,7 +318,7 @@ def test_incomplete_wipe_reports_the_remaining_file(stubs, monkeypatch):
             raise PermissionError(1, "Operation not permitted", str(path))
         real(path, **options)
 
-    monkeypatch.setattr("mufakat_server.services.launcher.wiping.os.unlink", unlink)
+    monkeypatch.setattr("mufakat_server.services.tools.launcher.backends.wiping.os.unlink", unlink)
 
     with pytest.raises(ClusterError, match=r"Not everything could be deleted.*stays: Operation not permitted"):
         down(stubs, wipe=True)

@@ -8,20 +8,20 @@ from contextlib import contextmanager
 
 import pytest
 
-from mufakat_server.common import ports
-from mufakat_server.common.config import SettingsError, load_settings
-from mufakat_server.services.http.listeners import listen_to
-from mufakat_server.services.launcher import topology
-from mufakat_server.services.launcher.backend import check_ports
-from mufakat_server.services.launcher.errors import Conflict
-from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.members import Target, add_member
-from mufakat_server.services.launcher.processes import is_port_free
-from mufakat_server.services.launcher.topology import COMBINED, SEPARATED, choose_peer_port_offset
-from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
+from mufakat_server.common.net import ports
+from mufakat_server.common.settings.config import SettingsError, load_settings
+from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
+from mufakat_server.services.protocols.http.listeners import listen_to
+from mufakat_server.services.tools.launcher import topology
+from mufakat_server.services.tools.launcher.backends.backend import check_ports
+from mufakat_server.services.tools.launcher.commands.members import Target, add_member
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.errors import Conflict
+from mufakat_server.services.tools.launcher.processes import is_port_free
+from mufakat_server.services.tools.launcher.topology import COMBINED, SEPARATED, choose_peer_port_offset
 from tests.cluster.test_redis_ports import served
 from tests.cluster.tools import cluster_in, free_node_port, wait_until
-from tests.services.test_listeners import Greeters
+from tests.services.protocols.http.test_listeners import Greeters
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 

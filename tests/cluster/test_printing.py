@@ -1,8 +1,8 @@
 """Tests the progress output of the commands."""
 
 
-from mufakat_server.services.launcher import printing
-from mufakat_server.services.launcher.printing import ProgressLine
+from mufakat_server.services.tools.launcher import printing
+from mufakat_server.services.tools.launcher.printing import ProgressLine
 
 
 def test_without_a_terminal_only_long_waits_print_progress(capsys, monkeypatch):

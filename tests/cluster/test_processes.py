@@ -9,16 +9,16 @@ import sys
 
 import pytest
 
-from mufakat_server.common.start_mark import mark_from_ps, start_mark
+from mufakat_server.common.system.start_mark import mark_from_ps, start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
-from mufakat_server.services import process_file
-from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.errors import Conflict
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import down
-from mufakat_server.services.launcher.nodes import kill_nodes, stop_nodes
-from mufakat_server.services.launcher.processes import _lock_holders, holder
-from mufakat_server.services.process_file import PROCESS_NAME, probe_lock, reserve, take_process
+from mufakat_server.services.server import process_file
+from mufakat_server.services.server.process_file import PROCESS_NAME, probe_lock, reserve, take_process
+from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import down
+from mufakat_server.services.tools.launcher.errors import Conflict
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.processes import _lock_holders, holder
 from tests.cluster.tools import mufakat, node_folder, running, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -37,7 +37,7 @@ def test_platform_without_fcntl_recommends_docker_compose(arguments, tmp_path, m
 @pytest.mark.parametrize("note", ["no note", '{{"node": "node1", "pid": {pid}, "started": "of another"}}'])
 def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatch, note):
     """A process that only reads the file, or that has the recorded pid, must not be killed as the node."""
-    monkeypatch.setattr("mufakat_server.services.launcher.processes.NAME_SECONDS_MAX", 1.0)
+    monkeypatch.setattr("mufakat_server.services.tools.launcher.processes.NAME_SECONDS_MAX", 1.0)
     path = node_folder(stubs, "node1") / "data" / PROCESS_NAME
     pid = stubs.require_backend().processes()["node1"].pid
     with subprocess.Popen(["sleep", "60"], stdin=os.open(path, os.O_RDONLY)) as reader:

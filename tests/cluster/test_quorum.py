@@ -1,17 +1,18 @@
-"""Tests the question before a command takes the majority from a group (services/launcher/quorum.py)."""
+"""Tests the question before a command takes the majority from a group
+(services/tools/launcher/inspection/quorum.py)."""
 
 import os
 import subprocess
 
 import pytest
 
-from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
-from mufakat_server.services.launcher.lifecycle import LauncherContext
-from mufakat_server.services.launcher.nodes import stop_nodes
-from mufakat_server.services.launcher.probe import GroupReport, NodeReport
-from mufakat_server.services.launcher.quorum import outages
-from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
+from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.tools.launcher.inspection.quorum import outages
+from mufakat_server.services.tools.launcher.probe import GroupReport, NodeReport
+from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import COMMAND, mufakat, running
 
 WARNING = (

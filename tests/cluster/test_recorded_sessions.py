@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
 from tests.cluster.session_replay import Step, play
 from tests.cluster.tools import running_cluster
 

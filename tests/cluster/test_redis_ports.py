@@ -1,4 +1,4 @@
-"""Tests how services/launcher/redis_ports.py assigns Redis ports."""
+"""Tests how services/tools/launcher/redis_ports.py assigns Redis ports."""
 
 import json
 import socket
@@ -9,16 +9,16 @@ import redis
 from click.testing import CliRunner
 
 from mufakat_cli.commands import DATA
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.configuring import set_settings
-from mufakat_server.services.launcher.errors import UsageError
-from mufakat_server.services.launcher.home import Cluster, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import LauncherContext, down, up
-from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
-from mufakat_server.services.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
-from mufakat_server.services.launcher.settings import changed
-from mufakat_server.services.launcher.status import status_text
-from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.tools.launcher.commands.configuring import set_settings
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import status_text
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, down, up
+from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.home import Cluster, Record, new_cluster
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
+from mufakat_server.services.tools.launcher.settings import changed
+from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import call, cluster_in, free_port_offset, mufakat
 
 

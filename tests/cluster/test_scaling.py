@@ -4,14 +4,14 @@ import pytest
 from click.testing import CliRunner
 
 from mufakat_cli.commands import DATA
-from mufakat_server.services.launcher import members
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.compose_files import compose_files
-from mufakat_server.services.launcher.errors import UsageError
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.local import LocalBackend
-from mufakat_server.services.launcher.members import NODES_MAX, Target, remove_member, scale
-from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
+from mufakat_server.services.tools.launcher.backends.compose_files import compose_files
+from mufakat_server.services.tools.launcher.backends.local import LocalBackend
+from mufakat_server.services.tools.launcher.commands import members
+from mufakat_server.services.tools.launcher.commands.members import NODES_MAX, Target, remove_member, scale
+from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES, Node
 from tests.cluster.load import Clients
 from tests.cluster.tools import GROUPS, mufakat, running, running_cluster, wait_until
 

@@ -1,4 +1,4 @@
-"""Tests the script that stops local nodes without the package (services/launcher/stop_script.py)."""
+"""Tests the script that stops local nodes without the package (services/tools/launcher/backends/stop_script.py)."""
 
 import json
 import shutil
@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.lifecycle import down
-from mufakat_server.services.launcher.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import down
 from tests.cluster.tools import NODES, node_folder, running, states
 
 pytestmark = pytest.mark.cluster

@@ -10,18 +10,19 @@ from dataclasses import replace
 
 import pytest
 
-from mufakat_server.services.launcher import processes, status
-from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.cluster_view import ClusterView, cluster_view_of
-from mufakat_server.services.launcher.containers import DockerBackend, container_process
-from mufakat_server.services.launcher.engine import Engine, ImageNotBuilt
-from mufakat_server.services.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
-from mufakat_server.services.launcher.home import Record
-from mufakat_server.services.launcher.lifecycle import Request, choose_mode, down, up
-from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.launcher.status import next_steps, status_json, status_text
-from mufakat_server.services.launcher.waiting import wait_ready
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.tools.launcher import processes
+from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
+from mufakat_server.services.tools.launcher.backends.containers import DockerBackend, container_process
+from mufakat_server.services.tools.launcher.backends.docker_engine import Engine, ImageNotBuilt
+from mufakat_server.services.tools.launcher.commands import status
+from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import next_steps, status_json, status_text
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, choose_mode, down, up
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
+from mufakat_server.services.tools.launcher.home import Record
+from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterView, cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from tests.cluster.tools import COMMAND, NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
 
 pytestmark = pytest.mark.cluster

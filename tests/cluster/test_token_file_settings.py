@@ -2,11 +2,11 @@
 
 import pytest
 
-from mufakat_server.services.launcher.access import access
-from mufakat_server.services.launcher.containers import _mounted_tokens
-from mufakat_server.services.launcher.errors import UsageError
-from mufakat_server.services.launcher.home import new_cluster
-from mufakat_server.services.launcher.settings import changed
+from mufakat_server.services.tools.launcher.access import access
+from mufakat_server.services.tools.launcher.backends.containers import _mounted_tokens
+from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.home import new_cluster
+from mufakat_server.services.tools.launcher.settings import changed
 
 FILE = "MUFAKAT_AUTH_TOKENS_FILE"
 

@@ -7,8 +7,8 @@ import pytest
 import redis
 
 from bench.transfer import FILL, digest_of, in_steps, redis_in
-from mufakat_server.services.launcher.redis_ports import redis_port
-from mufakat_server.services.transfer import target, writer
+from mufakat_server.services.tools.launcher.redis_ports import redis_port
+from mufakat_server.services.tools.transfer import target, writer
 from tests.cluster.tools import ask, free_port, kill_process_of, mufakat, running_cluster, wait_raised
 from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4
 
@@ -203,7 +203,7 @@ def test_errors_of_the_source_name_the_remedy_and_no_password(nodes, source, mon
     source.config_set("requirepass", "se/cret")
     address = source.url.removeprefix("redis://")
     with closing(socket.create_server(("127.0.0.1", 0))) as silent:
-        monkeypatch.setattr("mufakat_server.services.transfer.link.CONNECT_SECONDS", 0.2)
+        monkeypatch.setattr("mufakat_server.services.tools.transfer.link.CONNECT_SECONDS", 0.2)
         for text, expected in (
             (source.url, "REDISCLI_AUTH"),
             (f"redis://:cret@{address}", "WRONGPASS"),

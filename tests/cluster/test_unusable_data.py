@@ -2,9 +2,9 @@
 
 import pytest
 
-from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.lifecycle import up
-from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.up_and_down import up
+from mufakat_server.services.tools.launcher.errors import ClusterError
 from tests.cluster.tools import NODES, mark, mufakat
 
 pytestmark = pytest.mark.cluster

@@ -1,4 +1,4 @@
-"""Tests a rolling upgrade of real nodes, and that a downgrade is rejected (services/replicated/versions.py)."""
+"""Tests a rolling upgrade of real nodes, and that a downgrade is rejected (services/base/replicated/versions.py)."""
 
 import re
 from collections.abc import Iterator
@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
-from mufakat_server.services.launcher.repair import repair_node
-from mufakat_server.services.launcher.status import status_text
-from mufakat_server.services.replicated.versions import KNOWN
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.replicated.versions import KNOWN
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import status_text
+from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.recovery.repair import repair_node
 from tests.cluster.tools import NODES, Cluster, ask, call, mark, node_folder, patched_cluster, reasons, wait_until
 from tests.services.releases import NEXT
 

@@ -1,6 +1,6 @@
 """Upgrades real nodes of an earlier release one by one, while Redis clients write the same keys through all of them.
 
-With the last node, the writes change from `services.redis.writes.optimistic` to the writer at the leader.
+With the last node, the writes change from `services.protocols.redis.writes.optimistic` to the writer at the leader.
 """
 
 import subprocess
@@ -17,8 +17,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from bench.checkout import code_path
-from mufakat_server.services.launcher.nodes import stop_nodes
-from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.base.replicated.versions import KNOWN
+from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import (
     ASK_AGAIN_SECONDS,
     COMMAND,

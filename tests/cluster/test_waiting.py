@@ -11,13 +11,14 @@ from click.testing import CliRunner
 
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.services.cli.main import main
-from mufakat_server.services.launcher import printing, waiting
-from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
-from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.probe import GroupReport, NodeReport
-from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.reading_progress import READING, log_reading
+from mufakat_server.services.server.reading_progress import READING, log_reading
+from mufakat_server.services.tools.launcher import printing
+from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
+from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.inspection import waiting
+from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.tools.launcher.probe import GroupReport, NodeReport
+from mufakat_server.services.tools.launcher.topology import Node
 
 NODE = Node("node1", ("cache",), 8001)
 READY_S = 1000

@@ -23,15 +23,15 @@ from typing import Any
 from click.testing import CliRunner, Result
 
 from mufakat_server.services.cli.main import main
-from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
-from mufakat_server.services.launcher.nodes import start_nodes
-from mufakat_server.services.launcher.processes import holder, is_port_free, kill_all
-from mufakat_server.services.launcher.redis_ports import redis_port
-from mufakat_server.services.launcher.status import state_of
-from mufakat_server.services.launcher.waiting import wait_ready
+from mufakat_server.services.tools.launcher.backends.backend import Backend
+from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
+from mufakat_server.services.tools.launcher.commands.status import state_of
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, up
+from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
+from mufakat_server.services.tools.launcher.processes import holder, is_port_free, kill_all
+from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from tests.helpers import WITHIN_SECONDS
 
 ROOT = Path(__file__).parents[2]

@@ -1,9 +1,9 @@
-"""Tests the defaults, parsing and validation of settings (common/config.py)."""
+"""Tests the defaults, parsing and validation of settings (common/settings/config.py)."""
 
 import pytest
 
-from mufakat_server.common.config import SETTINGS, Settings, SettingsError, load_settings
-from mufakat_server.common.variable_names import COMMAND_VARIABLES
+from mufakat_server.common.settings.config import SETTINGS, Settings, SettingsError, load_settings
+from mufakat_server.common.settings.variable_names import COMMAND_VARIABLES
 
 SECRET = "a secret of many letters"
 THREE = "node1=127.0.0.1:8000,node2=Host2:8001,node3=[::1]:8002"

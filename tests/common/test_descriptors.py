@@ -1,8 +1,9 @@
-"""Tests how a node divides its file descriptors, so that clients cannot use them all (common/descriptors.py)."""
+"""Tests how a node divides its file descriptors, so that clients cannot use them all
+(common/system/descriptors.py)."""
 
 import pytest
 
-from mufakat_server.common.descriptors import OWN_DESCRIPTORS, divide_limit, raise_limit
+from mufakat_server.common.system.descriptors import OWN_DESCRIPTORS, divide_limit, raise_limit
 
 resource = pytest.importorskip("resource")
 

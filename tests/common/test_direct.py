@@ -1,4 +1,4 @@
-"""Tests the HTTP fast path (common/http_fast_path.py), which handles requests before they reach the aiohttp
+"""Tests the HTTP fast path (common/net/http_fast_path.py), which handles requests before they reach the aiohttp
 application.
 
 Ordering, timeouts and shutdown must work the same as for requests that the application handles.
@@ -18,7 +18,7 @@ from aiohttp.http import RawRequestMessage
 from aiohttp.test_utils import TestServer
 from aiohttp.web_protocol import RequestHandler
 
-from mufakat_server.common.http_fast_path import HEAD_BYTES_MAX, SMALL_BODY_BYTES_MAX, Answer, DirectHandler
+from mufakat_server.common.net.http_fast_path import HEAD_BYTES_MAX, SMALL_BODY_BYTES_MAX, Answer, DirectHandler
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"
@@ -139,7 +139,7 @@ async def test_a_repeated_request_head_is_not_parsed_again(monkeypatch: pytest.M
     parsed = []
     parse = RequestHandler.data_received
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("mufakat_server.common.http_fast_path._heads", {})
+    monkeypatch.setattr("mufakat_server.common.net.http_fast_path._heads", {})
     async with connected() as (_, reader, writer):
         for body in (b"first", b"other", b"third"):
             writer.write(post(b"/direct/again", body))
@@ -159,7 +159,7 @@ async def test_heads_are_still_cached_if_the_first_request_arrives_early(monkeyp
         DirectHandler, "connection_made", lambda self, transport: (made(self, transport), self.data_received(early))
     )
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("mufakat_server.common.http_fast_path._heads", {})
+    monkeypatch.setattr("mufakat_server.common.net.http_fast_path._heads", {})
     async with connected() as (_, reader, writer):
         assert await answers(reader, 1) == ["/direct/early by the application 0;"]
         for body in (b"1", b"2", b"3"):

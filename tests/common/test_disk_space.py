@@ -1,4 +1,4 @@
-"""Tests the monitoring of free disk space (common/disk_space.py). A hanging disk must not block the node."""
+"""Tests the monitoring of free disk space (common/system/disk_space.py). A hanging disk must not block the node."""
 
 import asyncio
 import threading
@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from mufakat_server.common.disk_space import DiskSpace, watch_disk
+from mufakat_server.common.system.disk_space import DiskSpace, watch_disk
 from tests.helpers import eventually
 
 

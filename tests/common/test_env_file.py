@@ -1,4 +1,4 @@
-"""Tests the parser for settings files (common/env_file.py).
+"""Tests the parser for settings files (common/settings/env_file.py).
 
 The expected values follow `EnvironmentFile=` in systemd.exec(5).
 """
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.common.env_file import EnvFileError, read_env_file
+from mufakat_server.common.settings.env_file import EnvFileError, read_env_file
 
 LINES = "MUFAKAT_NODE_ID=node2\nMUFAKAT_AUTH_TOKENS=admin:pa$$word(1)&x,client:é\n"
 MEANT = {"MUFAKAT_NODE_ID": "node2", "MUFAKAT_AUTH_TOKENS": "admin:pa$$word(1)&x,client:é"}

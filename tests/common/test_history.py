@@ -1,11 +1,11 @@
-"""Tests the in-memory time series of common/history.py, which have one sample per interval."""
+"""Tests the in-memory time series of common/telemetry/history.py, which have one sample per interval."""
 
 from itertools import count
 
 import pytest
 
-from mufakat_server.common.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, History, Rates
-from mufakat_server.common.metric_families import Histogram
+from mufakat_server.common.telemetry.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, History, Rates
+from mufakat_server.common.telemetry.metric_families import Histogram
 
 INTERVAL_MS = INTERVAL_SECONDS * 1000
 

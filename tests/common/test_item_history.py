@@ -1,7 +1,7 @@
 """Tests `ItemHistory`, which keeps the recent samples of a bounded number of items."""
 
-from mufakat_server.common.history import SAMPLES_MAX
-from mufakat_server.common.item_history import REQUESTED_MAX, REQUESTED_SECONDS, ItemHistory
+from mufakat_server.common.telemetry.history import SAMPLES_MAX
+from mufakat_server.common.telemetry.item_history import REQUESTED_MAX, REQUESTED_SECONDS, ItemHistory
 
 
 class Items:

@@ -1,8 +1,8 @@
-"""Tests the sharded dicts of common/large_dict.py."""
+"""Tests the sharded dicts of common/structures/large_dict.py."""
 
 import random
 
-from mufakat_server.common.large_dict import PART_BITS, NumberDict, TextDict
+from mufakat_server.common.structures.large_dict import PART_BITS, NumberDict, TextDict
 
 
 def test_sharded_dicts_behave_like_a_dict():

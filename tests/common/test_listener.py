@@ -1,4 +1,4 @@
-"""Tests the connection limits and timeouts of common/listener.py, and the format of its error responses."""
+"""Tests the connection limits and timeouts of common/net/listener.py, and the format of its error responses."""
 
 import asyncio
 import json
@@ -12,8 +12,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
-from mufakat_server.common.listener import HttpConnection, counted_address
-from mufakat_server.common.web import json_response
+from mufakat_server.common.net.json_bodies import json_response
+from mufakat_server.common.net.listener import HttpConnection, counted_address
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"

@@ -1,4 +1,5 @@
-"""Tests log formatting (common/logs.py) and log files (common/log_file.py), including rotation and a full disk."""
+"""Tests log formatting (common/telemetry/logs.py) and log files (common/telemetry/log_file.py), including rotation
+and a full disk."""
 
 import errno
 import io
@@ -13,8 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat_server.common.log_file import LogFile
-from mufakat_server.common.logs import (
+from mufakat_server.common.telemetry.log_file import LogFile
+from mufakat_server.common.telemetry.logs import (
     AUDIT_LOGGER,
     SPARSE_KINDS_MAX,
     SparseLog,
@@ -153,7 +154,7 @@ def test_a_file_that_cannot_be_opened_fails_immediately(tmp_path: Path) -> None:
 
 PRINTING = """
 import os, sys
-from mufakat_server.common.logs import configure_logs, get_logger
+from mufakat_server.common.telemetry.logs import configure_logs, get_logger
 configure_logs(file=sys.argv[1], file_bytes_max=4096)
 for number in range(200):
     get_logger("x").info("line", number=number)

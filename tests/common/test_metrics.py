@@ -1,11 +1,12 @@
-"""Tests histograms and scrape-time values (common/metrics.py). tests/released/programs checks the metric names."""
+"""Tests histograms and scrape-time values (common/telemetry/metrics.py). tests/released/programs checks the metric
+names."""
 
 import pytest
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from mufakat_server.common.metric_families import SECONDS_BOUNDS
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.telemetry.metric_families import SECONDS_BOUNDS
+from mufakat_server.common.telemetry.metrics import Metrics
 
 
 def text(metrics: Metrics) -> str:

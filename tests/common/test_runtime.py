@@ -1,4 +1,4 @@
-"""Tests errors of the event loop, signal handling and supervised background tasks (common/runtime.py)."""
+"""Tests errors of the event loop, signal handling and supervised background tasks (common/system/runtime.py)."""
 
 import asyncio
 import errno
@@ -9,9 +9,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat_server.common import runtime
-from mufakat_server.common.logs import SparseLog
-from mufakat_server.common.runtime import Tasks, measure_loop_lag, on_hangup, on_loop_error, on_stop_signals, settle
+from mufakat_server.common.system import runtime
+from mufakat_server.common.system.runtime import (
+    Tasks,
+    measure_loop_lag,
+    on_hangup,
+    on_loop_error,
+    on_stop_signals,
+    settle,
+)
+from mufakat_server.common.telemetry.logs import SparseLog
 from tests.helpers import eventually
 
 

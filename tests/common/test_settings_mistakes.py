@@ -11,10 +11,10 @@ from unittest.mock import patch
 
 import pytest
 
-from mufakat_server.common.placeholders import check_secrets
+from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.services.cli.node_settings import settings_to_serve
-from mufakat_server.services.launcher.errors import UsageError
-from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.home import Home
 from tests.cluster.tools import mufakat
 
 TOKENS = "MUFAKAT_AUTH_TOKENS=admin:hush-hush"

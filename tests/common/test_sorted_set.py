@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from mufakat_server.common import sorted_set
-from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.common.structures import sorted_set
+from mufakat_server.common.structures.sorted_set import SortedSet
 
 
 @pytest.mark.parametrize("seed", range(4))

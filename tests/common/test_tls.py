@@ -15,8 +15,8 @@ import pytest
 import uvloop
 from aiohttp import web
 
-from mufakat_server.common import tls_site
-from mufakat_server.common.tls import Tls, TlsError, TlsFiles
+from mufakat_server.common.net import tls_site
+from mufakat_server.common.net.tls import Tls, TlsError, TlsFiles
 from tests.helpers import eventually
 from tests.tls import Authority, serving_tls
 

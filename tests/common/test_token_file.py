@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from mufakat_server.common.parsers import SettingsError
-from mufakat_server.common.token_file import FILE_BYTES_MAX, read_lines, tokens_in
-from mufakat_server.common.tokens import Token, parse_tokens
+from mufakat_server.common.settings.parsers import SettingsError
+from mufakat_server.common.settings.token_file import FILE_BYTES_MAX, read_lines, tokens_in
+from mufakat_server.common.settings.tokens import Token, parse_tokens
 
 TEXT = "# Büro\nadmin:secret-of#admin\n\nclient name=shop prefix=größe:* token=secret-of-shop  # until May\n"
 TOKENS = (Token("admin", "secret-of#admin", "admin"), Token("client", "secret-of-shop", "shop", ("größe:",)))

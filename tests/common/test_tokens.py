@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.common.tokens import PREFIXES_MAX, Token, narrowed, page_in, parse_tokens
+from mufakat_server.common.settings.tokens import PREFIXES_MAX, Token, narrowed, page_in, parse_tokens
+from mufakat_server.common.structures.sorted_set import SortedSet
 
 
 def test_names_default_to_the_role_and_prefixes_to_all_names():

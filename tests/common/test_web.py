@@ -1,4 +1,5 @@
-"""Tests request parsing and error responses (common/web.py, common/middleware.py) through a real server."""
+"""Tests request parsing and error responses (common/net/json_bodies.py, common/net/middleware.py) through a real
+server."""
 
 import asyncio
 import json
@@ -15,12 +16,12 @@ from yarl import URL
 
 from mufakat_server.common import names
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.logs import SparseLog
 from mufakat_server.common.loop_budget import BODY_BUDGET_BYTES, LoopBudget
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.common.middleware import request_middleware, shown_path
 from mufakat_server.common.names import check_name, check_spelling
-from mufakat_server.common.web import has_hung_up, json_response, read_body, read_query
+from mufakat_server.common.net.json_bodies import has_hung_up, json_response, read_body, read_query
+from mufakat_server.common.net.middleware import request_middleware, shown_path
+from mufakat_server.common.telemetry.logs import SparseLog
+from mufakat_server.common.telemetry.metrics import Metrics
 from tests.helpers import eventually, serving
 
 BODY_BYTES_MAX = 1_310_720

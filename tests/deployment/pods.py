@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 from bench.faults.namespaces import Networks, NoNamespaces
-from mufakat_server.services.launcher.access import access, call
-from mufakat_server.services.launcher.calls import RETRY_STATUSES
+from mufakat_server.services.tools.launcher.access import access, call
+from mufakat_server.services.tools.launcher.inspection.calls import RETRY_STATUSES
 from tests.cluster.tools import ROOT, wait_until
 from tests.deployment.manifests import Manifest, environment, of_kind
 

@@ -21,7 +21,7 @@ from botocore.config import Config
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from mufakat_server.services.api.operation import Kind
+from mufakat_server.services.base.api.operation import Kind
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.chaos.clients.campaign import PAUSE_SECONDS_MAX, stop
 from tests.chaos.clients.programs import documented_file

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from mufakat_server.services.launcher.access import access
+from mufakat_server.services.tools.launcher.access import access
 from tests.deployment.manifests import OWN, rendered
 from tests.deployment.pods import NAMESPACE, SECRETS, PodSite
 

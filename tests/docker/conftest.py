@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.engine import detect_engine
-from mufakat_server.services.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.backends.docker_engine import detect_engine
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from tests.cluster.tools import NODES, Cluster, free_port_offset
 
 #: The Compose project name. It separates the tests' containers and volumes from those of a real cluster.

@@ -6,12 +6,12 @@ import subprocess
 import pytest
 import yaml
 
-from mufakat_server.common.variable_names import REDIS_PORT_VARIABLE_PREFIX
-from mufakat_server.services.launcher.compose_files import port_variable
-from mufakat_server.services.launcher.engine import COMPOSE_FOLDER, call_docker, detect_engine
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
-from mufakat_server.services.launcher.topology import REDIS_PORT, TOPOLOGIES
+from mufakat_server.common.settings.variable_names import REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.services.tools.launcher.backends.compose_files import port_variable
+from mufakat_server.services.tools.launcher.backends.docker_engine import COMPOSE_FOLDER, call_docker, detect_engine
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.topology import REDIS_PORT, TOPOLOGIES
 from tests.cluster.test_redis_ports import served
 from tests.cluster.tools import call, free_port_offset, is_ready, wait_until
 from tests.docker.conftest import ENVIRON

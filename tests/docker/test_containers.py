@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.engine import call_docker
-from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.members import scale
-from mufakat_server.services.launcher.nodes import kill_leader, start_nodes, stop_nodes
-from mufakat_server.services.launcher.status import state_of
+from mufakat_server.services.tools.launcher.backends.docker_engine import call_docker
+from mufakat_server.services.tools.launcher.commands.members import scale
+from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.status import state_of
+from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from tests.cluster.load import Clients
 from tests.cluster.session_replay import play
 from tests.cluster.test_recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY

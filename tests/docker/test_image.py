@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.launcher.engine import call_docker
-from mufakat_server.services.version import VERSION
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.tools.launcher.backends.docker_engine import call_docker
 
 pytestmark = pytest.mark.docker
 

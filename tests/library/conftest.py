@@ -13,7 +13,7 @@ from aiohttp import ClientSession, hdrs, web
 from click.testing import CliRunner, Result
 
 import mufakat
-from mufakat import _breaker
+from mufakat._connection import breaker
 from mufakat_cli.commands import DATA
 from tests.cluster.tools import Cluster, free_node_port, is_ready, running_cluster, wait_raised, wait_until
 from tests.helpers import serving
@@ -113,7 +113,7 @@ async def proxy(node: str) -> AsyncIterator[str]:
 def long_breaker_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raises the circuit breaker's timeouts, so that clients do not bypass the cache on a busy host."""
     for name in ("ANSWER_SECONDS", "NODE_TIMEOUT_SECONDS"):
-        monkeypatch.setattr(_breaker, name, 10.0)
+        monkeypatch.setattr(breaker, name, 10.0)
 
 
 @pytest_asyncio.fixture(params=["stream", "http"])

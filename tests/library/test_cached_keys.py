@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import mufakat.sync
-from mufakat._cached_keys import KeyTemplate
+from mufakat._caching.key_templates import KeyTemplate
 
 #: Values with equal text or equal hashes.
 ALIKE = [None, "None", 1, "1", 1.0, "1.0", True, "True", [1], ["1"], "[1]"]
@@ -125,7 +125,7 @@ def test_partial_functions_have_their_own_keys():
 def test_function_of_a_script_is_named_after_the_file(tmp_path):
     """Otherwise all scripts would share the name `__main__`."""
     (tmp_path / "shop.py").write_text(
-        "from mufakat._cached_keys import KeyTemplate\n"
+        "from mufakat._caching.key_templates import KeyTemplate\n"
         "def load(a): ...\n"
         "print(KeyTemplate(load, '{a}', prefix='').key_of((7,), {}).name)\n"
     )

@@ -13,14 +13,14 @@ from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestServer
 
 import mufakat
-from mufakat import _calls, _http
-from mufakat._http import GET_OPERATIONS
-from mufakat._link import NodeLost
+from mufakat._connection import calls, http
+from mufakat._connection.http import GET_OPERATIONS
+from mufakat._connection.link import NodeLost
 from mufakat.backoff import Backoff
 from mufakat.errors import error_of
 from mufakat.testing import simulated_cluster
-from mufakat_server.services.api.errors import REFUSALS
-from mufakat_server.services.api.operation import GET
+from mufakat_server.services.base.api.errors import REFUSALS
+from mufakat_server.services.base.api.operation import GET
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.helpers import eventually, patch_dns
 from tests.library.scripted import NO_LEADER, ScriptedResponse, concurrently, scripted
@@ -210,7 +210,7 @@ async def test_a_timeout_over_http_is_named_in_the_error():
     """`TimeoutError` has no text of its own."""
     with create_server(("127.0.0.1", 0)) as silent:
         async with ClientSession() as session:
-            link = _http.HttpLink(session, f"http://127.0.0.1:{silent.getsockname()[1]}", {}, frozenset(), None, None)
+            link = http.HttpLink(session, f"http://127.0.0.1:{silent.getsockname()[1]}", {}, frozenset(), None, None)
 
             with pytest.raises(NodeLost, match=r": timed out$"):
                 await link.ask("lock.status", {"key": "a"}, None, 0.05)
@@ -218,7 +218,7 @@ async def test_a_timeout_over_http_is_named_in_the_error():
 
 async def test_backoff_leaves_time_for_another_attempt(monkeypatch):
     """Regression: a call gave up long before its timeout, so a cached function bypassed the cache."""
-    monkeypatch.setattr(_calls, "BETWEEN_CALLS", Backoff(first=0.05, factor=1_000, jitter=0))
+    monkeypatch.setattr(calls, "BETWEEN_CALLS", Backoff(first=0.05, factor=1_000, jitter=0))
     asked = count(1)
 
     def status(_: object) -> ScriptedResponse:
@@ -293,7 +293,7 @@ async def test_server_that_cannot_serve_clients_is_reported_as_unavailable(handl
 
 async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch, loop_errors):
     """Regressions: a consumer waited forever, and a cancelled request logged an exception in a callback."""
-    monkeypatch.setattr(_http, "UNDO_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr(http, "UNDO_WAIT_SECONDS", 0.01)
     asked = asyncio.Semaphore(0)
 
     async def wait(_: web.Request) -> web.Response:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import mufakat.sync
-from mufakat._link import Answer, NodeLost
+from mufakat._connection.link import Answer, NodeLost
 from tests.helpers import eventually
 
 

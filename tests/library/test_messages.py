@@ -11,7 +11,8 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _consumer, _subscription
+from mufakat._connection import subscription
+from mufakat._consuming import consumer as _consumer
 from tests.helpers import eventually
 from tests.library.scripted import (
     NO_LEADER,
@@ -112,8 +113,8 @@ async def test_take_retries_with_the_remaining_wait_and_cancels_on_timeout():
 async def test_consumer_logs_an_outage_once_and_the_recovery_once(has_message, monkeypatch, caplog):
     """Regression: workers were silent during an outage, and Celery workers logged two lines per second."""
     caplog.set_level("INFO", "mufakat")
-    monkeypatch.setattr(_subscription, "OUTAGE_SECONDS", 0.2)
-    monkeypatch.setattr(_subscription, "BEGUN_SECONDS", 60 if has_message else 0.2)
+    monkeypatch.setattr(subscription, "OUTAGE_SECONDS", 0.2)
+    monkeypatch.setattr(subscription, "BEGUN_SECONDS", 60 if has_message else 0.2)
     serves = False
 
     def logged() -> list[str]:
@@ -161,7 +162,7 @@ async def test_consumer_raises_within_the_call_timeout_if_it_cannot_start():
 
 async def test_consumer_of_an_empty_queue_survives_a_node_failure(monkeypatch):
     """Regression: a consumer that had not received any event yet failed together with its first node."""
-    monkeypatch.setattr(_subscription, "BEGUN_SECONDS", 0.2)
+    monkeypatch.setattr(subscription, "BEGUN_SECONDS", 0.2)
     async with scripted(timeout=0.1) as (client, node), concurrently(anext(client.queue("q").consume())):
         consumer = await node.wait_asked("queue.consume")
         await asyncio.sleep(0.25)

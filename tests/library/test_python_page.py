@@ -21,7 +21,7 @@ READMES = [
     program
     for page in ("../README.md", "../clients/python/README.md")
     for program in code_blocks(page, "python")
-    # `tests/services/redis/test_doc_examples.py` runs the examples for Redis clients.
+    # `tests/services/protocols/redis/test_doc_examples.py` runs the examples for Redis clients.
     if "import redis" not in program
 ]
 JOBS = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"

@@ -6,7 +6,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat_cli import queue_admin
+from mufakat_cli.queue import admin
 from mufakat_server.services.queue.moves import runner
 from mufakat_server.services.queue.replicated import sweeps
 from mufakat_server.services.queue.sweeps.commands import StartSweep
@@ -78,7 +78,7 @@ async def test_blocked_move_proposes_nothing_until_its_group_is_free(cluster, mk
     [(True, (), "n\n", 1), (True, (), "y\n", 0), (True, ("--yes",), "", 0), (False, (), "", 0)],
 )
 def test_set_asks_only_in_a_terminal(cli, two_dead, monkeypatch, is_terminal, flags, typed, code):
-    monkeypatch.setattr(queue_admin, "_is_interactive", lambda: is_terminal)
+    monkeypatch.setattr(admin, "_is_interactive", lambda: is_terminal)
 
     result = cli("queue", "set", two_dead.name, "max_dead=0", *flags, stdin=typed)
 
@@ -88,7 +88,7 @@ def test_set_asks_only_in_a_terminal(cli, two_dead, monkeypatch, is_terminal, fl
 
 
 def test_dry_run_does_not_claim_a_loss(cli, two_dead, monkeypatch, caplog):
-    monkeypatch.setattr(queue_admin, "_is_interactive", lambda: True)
+    monkeypatch.setattr(admin, "_is_interactive", lambda: True)
 
     two_dead.configure(max_dead=0, dry_run=True)
     result = cli("queue", "set", two_dead.name, "max_dead=0", "dry_run=true")
@@ -117,7 +117,7 @@ def test_redrive_command_says_what_remains(cli, two_dead):
 
 
 def test_delete_command_shows_its_progress_and_the_schedules(cli, two_dead, monkeypatch):
-    monkeypatch.setattr(queue_admin, "_is_interactive", lambda: True)
+    monkeypatch.setattr(admin, "_is_interactive", lambda: True)
     two_dead.send_many(range(1_500))
     two_dead.schedule("refill", payload=1, every=3600)
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mufakat._calls import WAIT_MAY_CHANGE
+from mufakat._connection.calls import WAIT_MAY_CHANGE
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.library.scripted import scripted
 

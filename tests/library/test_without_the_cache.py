@@ -11,8 +11,8 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _breaker, _calls
 from mufakat._client_base import PROBE_KEY
+from mufakat._connection import breaker, calls
 from tests.helpers import eventually
 from tests.library.scripted import NO_LEADER, ReceivedRequest, ScriptedNode, ScriptedResponse, scripted, two_nodes
 
@@ -73,7 +73,7 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
 
 async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypatch, caplog):
     # The failover normally takes 0.3 s, but longer on a busy host.
-    monkeypatch.setattr(_breaker, "ANSWER_SECONDS", 20.0)
+    monkeypatch.setattr(breaker, "ANSWER_SECONDS", 20.0)
     frozen: list[int] = []
 
     def get(asked: ReceivedRequest) -> ScriptedResponse:
@@ -174,7 +174,7 @@ async def test_lease_is_released_if_its_response_was_lost(gives_up):
 async def test_failed_put_releases_the_lease(monkeypatch):
     """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after the outage.
     """
-    monkeypatch.setattr(_calls, "RETRY_PAUSE_SECONDS", 0.05)
+    monkeypatch.setattr(calls, "RETRY_PAUSE_SECONDS", 0.05)
     async with scripted(
         timeout=0.2, cache_get={"hit": False, "lease": 5}, cache_put=NO_LEADER, cache_delete=NO_LEADER
     ) as (client, node):
@@ -209,7 +209,7 @@ async def test_value_that_the_cache_rejects_is_still_returned(load, mk, key, cap
 
 
 async def test_large_value_is_stored_only_if_the_cache_is_required(mk, key, monkeypatch):
-    monkeypatch.setattr("mufakat._filling.OPTIONAL_BYTES_MAX", 0)
+    monkeypatch.setattr("mufakat._caching.filling.OPTIONAL_BYTES_MAX", 0)
 
     assert 7 == await mk.cache().get_or_set(key, seven)
     assert await mk.cache().get(key) is None
@@ -237,7 +237,7 @@ async def test_callers_do_not_wait_for_a_value_that_the_cache_rejects(mk, key):
 
 async def test_value_is_cached_again_once_the_cache_accepts_it(monkeypatch, mk, key, caplog):
     values = iter([object(), 7, 8])
-    monkeypatch.setattr(_breaker, "REFUSED_SECONDS", 0.0)
+    monkeypatch.setattr(breaker, "REFUSED_SECONDS", 0.0)
 
     made = [await mk.cache().get_or_set(key, lambda _: asyncio.sleep(0, next(values))) for _ in range(3)]
 

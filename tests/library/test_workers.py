@@ -13,7 +13,8 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _consumer, queues
+from mufakat import queues
+from mufakat._consuming import consumer
 from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import ScriptedNode, concurrently, scripted
 
@@ -75,7 +76,7 @@ async def test_awaitable_returned_by_a_sync_function_is_awaited_before_the_ack()
 
 
 async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
-    monkeypatch.setattr(_consumer, "FORGOTTEN_SECONDS", 0.1)
+    monkeypatch.setattr(consumer, "FORGOTTEN_SECONDS", 0.1)
 
     async with working(lambda _: asyncio.sleep(0.3), concurrency=1) as (_, node):
         await node.wait_asked("queue.ack")

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from mufakat_server.services import app
-from mufakat_server.services.http import listeners
+from mufakat_server.services.protocols.http import listeners
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
 from tests.monitoring.recording import alert, recorded
 from tests.simulation.test_overload import pause_often

@@ -8,8 +8,8 @@ import pytest
 from docker.monitoring import grafana
 from docker.monitoring.boards import BOARDS
 from docker.monitoring.server import FOLDER, write_settings
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.helpers import code_blocks
 from tests.monitoring.recording import promtool
 

@@ -10,8 +10,8 @@ from django.core.cache.backends.redis import RedisCache as BuiltIn
 from django_redis.cache import RedisCache as DjangoRedis
 from redis.exceptions import LockNotOwnedError
 
-from tests.services.redis.test_differential import redis_server
-from tests.services.redis.tools import redis_cluster
+from tests.services.protocols.redis.test_differential import redis_server
+from tests.services.protocols.redis.tools import redis_cluster
 from tests.services.tiers import needs_redis
 
 BACKENDS = pytest.mark.parametrize("backend", [BuiltIn, DjangoRedis], ids=["built-in", "django-redis"])

@@ -13,7 +13,7 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
-from mufakat_server.services.launcher.redis_ports import redis_port
+from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from tests.cluster.tools import Cluster, wait_until
 
 #: The number of writes before the leader is killed, and again after that.

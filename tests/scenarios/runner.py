@@ -7,9 +7,9 @@ from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.membership import changed
 from mufakat_server.raft.core.messages import Message
 from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
-from tests.core.cluster import Chosen, Cluster
-from tests.core.replica import Disk, Replica, entries
-from tests.core.trace_format import format_message, kind_of
+from tests.raft.core.cluster import Chosen, Cluster
+from tests.raft.core.replica import Disk, Replica, entries
+from tests.raft.core.trace_format import format_message, kind_of
 
 
 def rewrite(path: Path) -> str:

@@ -2,7 +2,7 @@
 
 from itertools import combinations, permutations
 
-from tests.core.cluster import Cluster, elected
+from tests.raft.core.cluster import Cluster, elected
 
 LINKS = list(permutations("abc", 2))
 MATRICES = [cut for size in range(len(LINKS) + 1) for cut in combinations(LINKS, size)]

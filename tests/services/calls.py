@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from mufakat_server.services.api.call import Call
+from mufakat_server.services.base.api.call import Call
 
 
 class FakeCall(Call):

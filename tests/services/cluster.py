@@ -8,18 +8,18 @@ from typing import Any
 
 from aiohttp.test_utils import TestClient
 
-from mufakat_server.common.config import load_settings
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.pulse import Pulse
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.http.routes import FAST_PATH
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.web_app import application
+from mufakat_server.services.protocols.http.routes import FAST_PATH
+from mufakat_server.services.server.web_app import application
 from tests.helpers import NodeServer, eventually
 from tests.services.over_stream import Over, fake_status, over_http
 

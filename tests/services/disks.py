@@ -8,10 +8,10 @@ from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Hard
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.incarnation import save_life, take_incarnation
+from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated.envelope import encode_command, fingerprint
-from mufakat_server.services.replicated.machine import ReplicatedMachine
-from tests.services.test_replicated_snapshots import SAMPLE_COMMANDS
+from tests.services.base.test_replicated_snapshots import SAMPLE_COMMANDS
 
 TERM = 7
 LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"

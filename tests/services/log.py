@@ -3,9 +3,9 @@
 from typing import Any
 
 from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
+from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated.envelope import encode_command, fingerprint
-from mufakat_server.services.replicated.versions import KNOWN
 
 
 class MachineLog:

@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import ClientWebSocketResponse, WSMsgType
 from aiohttp.test_utils import TestClient
 
-from mufakat_server.services.api.operation import GET, POST
+from mufakat_server.services.base.api.operation import GET, POST
 from mufakat_server.services.operations.catalogue import OPERATIONS
 
 #: The only request headers that are supported: the stream has an option for the key, and always uses JSON.

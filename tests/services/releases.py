@@ -5,10 +5,10 @@ from typing import Any, ClassVar
 from msgspec import Struct
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.replicated.machine import ReplicatedMachine
-from mufakat_server.services.replicated.versions import KNOWN
 
 NEXT = KNOWN + 1
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from mufakat_server.services.api.operation import POST
+from mufakat_server.services.base.api.operation import POST
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.simulation.transports import Transport
 from mufakat_server.services.simulation.world import CLIENT_PORT

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from tests.services.redis.tools import RedisClient as RedisWire
-from tests.services.redis.tools import Refused, said
+from tests.services.protocols.redis.tools import RedisClient as RedisWire
+from tests.services.protocols.redis.tools import Refused, said
 from tests.simulation.cache_history import CacheOperation
 from tests.simulation.client import RETRY_S, Client, NotDone, Unknown
 from tests.simulation.collection_checker import History, check_channel, check_order, check_queue

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from mufakat_server.services.lock.local.waiting import LockWaits
-from mufakat_server.services.redis.writes.forwarder import Forwarder
+from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Host, Link
 from mufakat_server.services.simulation.node import Node
 from tests.simulation.plan import LEASES_MS, Plan

@@ -4,10 +4,10 @@ and client behaviours, at random intensity."""
 from random import Random
 from types import SimpleNamespace
 
-from mufakat_server.common.config import load_settings
+from mufakat_server.common.settings.config import load_settings
 from mufakat_server.raft.driver import TURN_WORK_MAX
-from mufakat_server.raft.flow_control import CONTENDED_QUOTA, QUOTA
-from mufakat_server.services.redis.staging import SLICE_STEPS
+from mufakat_server.raft.requests.flow_control import CONTENDED_QUOTA, QUOTA
+from mufakat_server.services.protocols.redis.staging.changes import SLICE_STEPS
 from tests.simulation.busy_host import draw_load
 
 #: The kinds of faults, each with its weight if it is enabled.
@@ -50,7 +50,7 @@ SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
 SLEEP_SHARE, SLEEPS_S = 0.2, (1.0, 3.0, 6.0)
 #: Share of the seeds with frequent clock jumps.
 JUMPS_SHARE = 0.15
-#: Share of the seeds in which requests have deadlines (`raft.deadlines`).
+#: Share of the seeds in which requests have deadlines (`raft.requests.deadlines`).
 DEADLINES_SHARE = 0.4
 #: The longest step of such a request. Two steps must fit into the time that a patient client waits.
 STEP_MS_MAX = 3_000
@@ -94,17 +94,17 @@ SLICES_STEPS = (SLICE_STEPS, 1_000, 300)
 LARGE_SHARE = 0.6
 #: Choices for the sizes in these seeds, by module in `services` and name. None keeps the real size.
 SIZES = {
-    "redis.writes.effects.PART_WEIGHT": (500, 1_550, 3_000),
-    "redis.writes.long_write.PART_BYTES_MAX": (150, None, None),
-    "redis.writes.batch.PIECE_BYTES": (100, None),
-    "redis.writes.writer.BATCH_BYTES_MAX": (400, None, None),
-    "redis.writes.messages.SECTION_BYTES": (60, 200, None),
-    "redis.writes.link.FRAME_BYTES": (80, None),
-    "redis.writes.link.WINDOW_BYTES": (600, None),
-    "redis.writes.link.PROBE_MS": (10, None),
+    "protocols.redis.writes.effects.PART_WEIGHT": (500, 1_550, 3_000),
+    "protocols.redis.writes.long_write.PART_BYTES_MAX": (150, None, None),
+    "protocols.redis.writes.batch.PIECE_BYTES": (100, None),
+    "protocols.redis.writes.writer.BATCH_BYTES_MAX": (400, None, None),
+    "protocols.redis.writes.messages.SECTION_BYTES": (60, 200, None),
+    "protocols.redis.writes.link.FRAME_BYTES": (80, None),
+    "protocols.redis.writes.link.WINDOW_BYTES": (600, None),
+    "protocols.redis.writes.link.PROBE_MS": (10, None),
     "cache.replicated.large_commits.SETTLED_PER_ENTRY_MAX": (1, 1, 2),
     "cache.replicated.uploads.PIECE_BYTES": (100,),
-    "cache.replicated.kept_replies.REPLIES_BYTES_MAX": (60, None, None),
+    "cache.replicated.tables.kept_replies.REPLIES_BYTES_MAX": (60, None, None),
     "cache.writing.WHOLE_BYTES_MAX": (60, None, None),
 }
 SERVICES = ("lock", "queue", "cache")
@@ -268,11 +268,11 @@ class Plan(SimpleNamespace):
         self.history_max = beside.choice((2, 20, 10_000))
         self.buffer_max = beside.choice((2, 10, 10_000))
         #: Quota of pending proposals for one stream: when it is alone, and when it competes with others
-        #: (`raft.flow_control`).
+        #: (`raft.requests.flow_control`).
         self.share = beside.choice(((QUOTA, CONTENDED_QUOTA), (3, 1)))
         #: Number of further clients, which use Redis's collections and channels.
         self.collection_clients = beside.choice((0, 0, 2, 4)) if has_cache else 0
-        #: Work of a Redis command between two pauses (`services.redis.long_runs`).
+        #: Work of a Redis command between two pauses (`services.protocols.redis.staging.long_runs`).
         self.slice_steps = beside.choice(SLICES_STEPS) if has_cache else SLICE_STEPS
         #: Number of further clients, which run multi-key transactions.
         self.transaction_clients = beside.choice((0, 1, 2)) if has_cache else 0

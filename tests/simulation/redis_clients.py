@@ -17,8 +17,8 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from tests.services.redis.tools import RedisClient as RedisWire
-from tests.services.redis.tools import Refused, said
+from tests.services.protocols.redis.tools import RedisClient as RedisWire
+from tests.services.protocols.redis.tools import Refused, said
 from tests.simulation.cache_clients import PAUSE_S, TTLS_S, CacheClient
 from tests.simulation.cache_history import CacheOperation
 from tests.simulation.client import PATIENCE_S, NotDone, Unknown

@@ -7,12 +7,12 @@ from importlib import import_module
 from typing import Any
 from unittest.mock import patch
 
-from mufakat_server.raft import flow_control
-from mufakat_server.raft.snapshotter import Snapshotter
+from mufakat_server.raft.requests import flow_control
+from mufakat_server.raft.snapshots.snapshotter import Snapshotter
 from mufakat_server.raft.transport import client
 from mufakat_server.services.cache.local import changes
-from mufakat_server.services.redis import staging
-from mufakat_server.services.redis.writes import forwarder, writer
+from mufakat_server.services.protocols.redis.staging import changes as staging
+from mufakat_server.services.protocols.redis.writes import forwarder, writer
 from mufakat_server.services.simulation import sockets
 from tests.simulation.plan import Plan
 

@@ -22,7 +22,7 @@ from typing import Any
 
 from mufakat_server.raft.storage import DiskFull, StorageError
 from mufakat_server.services.lock.local.waiting import LockWaits
-from mufakat_server.services.redis.writes.forwarder import Forwarder
+from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs, virtual_keepalive

@@ -10,11 +10,11 @@ import aiohttp
 import pytest
 
 import mufakat
-from mufakat._calls import Calls
-from mufakat._websocket import NoWebSocket
-from mufakat_server.raft import flow_control
+from mufakat._connection.calls import Calls
+from mufakat._connection.websocket import NoWebSocket
+from mufakat_server.raft.requests import flow_control
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.redis.tools import RedisClient
+from tests.services.protocols.redis.tools import RedisClient
 from tests.simulation.plan import REDIS_PORT
 
 PUT = "/cache/put", {"key": "k", "val": 1}
@@ -97,7 +97,7 @@ def world():
 def attempts(request, monkeypatch):
     """Selects the library's protocol, and records the operation of each attempt."""
     if request.param == "http":
-        monkeypatch.setattr("mufakat._nodes.open_websocket", AsyncMock(side_effect=NoWebSocket))
+        monkeypatch.setattr("mufakat._connection.nodes.open_websocket", AsyncMock(side_effect=NoWebSocket))
     operations, attempt = [], Calls._try
 
     def record(calls, group, link, operation, *rest):

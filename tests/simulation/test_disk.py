@@ -12,11 +12,11 @@ import pytest
 from mufakat_server.raft.storage import DataDirectoryInUse, open_storage, snapshot_file
 from mufakat_server.raft.storage.files import File, Files, RealFiles
 from mufakat_server.services.simulation.disk import Disk
-from tests.storage import power_loss
-from tests.storage.builders import SEGMENT_BYTES
-from tests.storage.oracle import Oracle, check_recovered
-from tests.storage.power_loss import Image, PowerLossFiles
-from tests.storage.workloads import anything
+from tests.raft.storage import power_loss
+from tests.raft.storage.builders import SEGMENT_BYTES
+from tests.raft.storage.oracle import Oracle, check_recovered
+from tests.raft.storage.power_loss import Image, PowerLossFiles
+from tests.raft.storage.workloads import anything
 
 DIRECTORY = Path("/machine/data")
 

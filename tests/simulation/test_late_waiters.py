@@ -2,8 +2,8 @@
 
 import pytest
 
+from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.simulation.world import mufakat_world
 
 

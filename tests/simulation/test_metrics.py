@@ -9,18 +9,18 @@ import pytest
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
+from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.http.openapi.operations import refusals_of
+from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.protocols.http.openapi.operations import refusals_of
+from mufakat_server.services.protocols.redis.monitoring.command_metrics import CommandCounts
+from mufakat_server.services.protocols.redis.resp.errors import CODES
+from mufakat_server.services.protocols.redis.table import COMMANDS
 from mufakat_server.services.queue.replicated.commands import Enqueue
-from mufakat_server.services.redis.counting import CommandCounts
-from mufakat_server.services.redis.errors import CODES
-from mufakat_server.services.redis.table import COMMANDS
 from mufakat_server.services.simulation.world import World, mufakat_world
-from tests.test_docs import REFERENCE
+from tests.docs.test_docs import REFERENCE
 
 #: Sample values by metric name and label values.
 Told = Mapping[tuple[str, ...], float]

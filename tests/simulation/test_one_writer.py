@@ -8,13 +8,13 @@ import pytest
 
 from mufakat_server.services.cache.replicated import large_commits, uploads
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.redis import staging
-from mufakat_server.services.redis.long_runs import NeedsLongRun
-from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Command
-from mufakat_server.services.redis.writes import effects, long_write, writer
-from mufakat_server.services.redis.writes.unapplied import Origin
+from mufakat_server.services.protocols.redis.staging import changes
+from mufakat_server.services.protocols.redis.staging.long_runs import NeedsLongRun
+from mufakat_server.services.protocols.redis.table import COMMANDS, NO_KEYS, Command
+from mufakat_server.services.protocols.redis.writes import effects, long_write, writer
+from mufakat_server.services.protocols.redis.writes.unapplied import Origin
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.redis.tools import said
+from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
 
@@ -33,7 +33,7 @@ def world(monkeypatch):
 
     monkeypatch.setitem(COMMANDS, b"NAP", Command("nap", 2, "client", NO_KEYS, nap))
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)
-    monkeypatch.setattr(staging, "SLICE_STEPS", 2_000)
+    monkeypatch.setattr(changes, "SLICE_STEPS", 2_000)
     monkeypatch.setattr(effects, "PART_WEIGHT", 2_000)
     monkeypatch.setattr(large_commits, "SETTLED_PER_ENTRY_MAX", 2)
     with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
@@ -256,7 +256,7 @@ def test_a_client_can_wait_for_new_entries_of_many_streams(world):
 
 def test_a_pipeline_of_many_short_words_needs_few_entries(world, monkeypatch):
     leader, origin, _ = roles(world)
-    monkeypatch.setattr(staging, "SLICE_STEPS", 100_000)
+    monkeypatch.setattr(changes, "SLICE_STEPS", 100_000)
     log = leader.context.nodes["cache"].core.log
     before = log.last_index
 

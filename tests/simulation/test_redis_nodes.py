@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.redis.tools import RedisClient, said
+from tests.services.protocols.redis.tools import RedisClient, said
 from tests.simulation.plan import REDIS_PORT
 
 

@@ -6,9 +6,9 @@ from contextlib import suppress
 import aiohttp
 import pytest
 
-from mufakat_server.common.history import INTERVAL_SECONDS
+from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.redis.tools import said
+from tests.services.protocols.redis.tools import said
 from tests.simulation.test_metrics import scrape, told
 from tests.simulation.test_redis_nodes import connect
 from tests.simulation.test_sentinel import SETTINGS

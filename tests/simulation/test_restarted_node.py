@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.redis.tools import RedisClient
+from tests.services.protocols.redis.tools import RedisClient
 from tests.simulation.plan import REDIS_PORT
 
 QUEUE_URL = "http://x/000000000000/"

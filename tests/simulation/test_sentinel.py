@@ -8,9 +8,9 @@ import pytest
 from mufakat_server.common.wire import unpacker
 from mufakat_server.raft.core.timeouts import WINDOW_MS
 from mufakat_server.raft.queries import BEACONS_SINCE
-from mufakat_server.services.redis.sentinel import AGREED_NAME, NO_REPLICAS_NAME
+from mufakat_server.services.protocols.redis.failover.sentinel import AGREED_NAME, NO_REPLICAS_NAME
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.redis.tools import Refused, said
+from tests.services.protocols.redis.tools import Refused, said
 from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
 from tests.simulation.test_world import ask as post

@@ -5,7 +5,7 @@ import asyncio
 import aiohttp
 import pytest
 
-from tests.services.redis.tools import said
+from tests.services.protocols.redis.tools import said
 from tests.simulation.test_redis_nodes import connect, wait_applied
 from tests.simulation.test_redis_nodes import world as world
 

@@ -8,7 +8,7 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
-from mufakat_server.common.config import SettingsError
+from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.services.simulation.world import World, WorldFailed, mufakat_world
 from mufakat_server.services.world import world as earlier
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from tests.services.redis.tools import RedisClient as RedisWire
+from tests.services.protocols.redis.tools import RedisClient as RedisWire
 from tests.simulation.client import RETRY_S, Client, NotDone, Unknown
 from tests.simulation.redis_clients import RedisCacheClient
 from tests.simulation.transaction_checker import Append, Length, Read, Step, Transaction, anomaly_in

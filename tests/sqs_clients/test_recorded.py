@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.services.sqs.server import serving_sqs
+from tests.services.protocols.sqs.server import serving_sqs
 from tests.sqs_clients.recorded import RECORDINGS
 
 

@@ -4,7 +4,7 @@
 
 A node applies an entry without yielding, so an expensive entry blocks every replica. `CASES` has at least one case
 for each command class. `Case.measure` reports CPU time. `Case.count` reports executed bytecode instructions, which
-are deterministic; `tests/services/test_entry_costs.py` checks them against `INSTRUCTIONS_MAX`.
+are deterministic; `tests/services/base/test_entry_costs.py` checks them against `INSTRUCTIONS_MAX`.
 
 To add a case, write a function without arguments that builds the state with `Group.apply` and returns `Ready`. Then
 add it to `CASES` in the module of the service. Follow-up entries that finish deferred work are also measured.

@@ -4,6 +4,7 @@ from functools import partial
 from typing import Any
 
 from bench.costs.entries.case import Case, Group, Ready
+from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
     Barrier,
@@ -30,14 +31,13 @@ from mufakat_server.services.cache.replicated.commands import (
     StagePart,
 )
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.scripts import SCRIPTS_BYTES_MAX
 from mufakat_server.services.cache.replicated.store import COUNTED_MAX
-from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.cache.replicated.tables.scripts import SCRIPTS_BYTES_MAX
+from mufakat_server.services.cache.replicated.tables.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.cache.replicated.uploads import in_pieces
-from mufakat_server.services.redis.registry import ROWS_PER_ENTRY_MAX
-from mufakat_server.services.redis.staging import KEY_STEPS, SLICE_STEPS, SPLICE_STEPS
-from mufakat_server.services.redis.writes.effects import CHANGE_WEIGHT, PART_WEIGHT
-from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
+from mufakat_server.services.protocols.redis.client_state.subscription_table import ROWS_PER_ENTRY_MAX
+from mufakat_server.services.protocols.redis.staging.changes import KEY_STEPS, SLICE_STEPS, SPLICE_STEPS
+from mufakat_server.services.protocols.redis.writes.effects import CHANGE_WEIGHT, PART_WEIGHT
 
 MINUTE_MS = 60_000
 #: Number of cache lines in a case. Each line has the maximum number of tags, and no two lines share a tag.

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
 
-from mufakat_server.common.runtime import freeze_garbage
-from mufakat_server.raft.proposals import SHARING_MAX
+from mufakat_server.common.system.runtime import freeze_garbage
+from mufakat_server.raft.requests.proposals import SHARING_MAX
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.replicated.envelope import Command, encode_command, join_commands
-from mufakat_server.services.replicated.machine import ReplicatedMachine, ServiceMachine
-from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.base.replicated.envelope import Command, encode_command, join_commands
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine, ServiceMachine
+from mufakat_server.services.base.replicated.versions import KNOWN
 
 #: Limit on the follow-up entries that finish deferred work. No case comes close to it.
 FOLLOWING_MAX = 100_000

@@ -3,6 +3,7 @@
 from functools import partial
 
 from bench.costs.entries.case import Case, Group, Ready
+from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
@@ -14,7 +15,6 @@ from mufakat_server.services.lock.replicated.commands import (
     Renew,
 )
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 #: Number of waiters for one lock, and number of shared holders of one lock.
 LINE = 9_999

@@ -6,7 +6,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from bench.costs.entries.case import Case, Group, Ready
-from mufakat_server.raft.proposals import SHARING_MAX
+from mufakat_server.raft.requests.proposals import SHARING_MAX
+from mufakat_server.services.base.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
@@ -34,7 +35,6 @@ from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOL
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
-from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 #: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.
 MANY = 5_000

@@ -8,10 +8,10 @@
 `mufakat.sync` offers the same API for programs without asyncio.
 """
 
-from mufakat.backoff import Backoff
-from mufakat.caches import Cache, Change
-from mufakat.client import Client, connect
-from mufakat.errors import (
+from .backoff import Backoff
+from .caches import Cache, Change
+from .client import Client, connect
+from .errors import (
     AlreadyDone,
     Deadlock,
     Fenced,
@@ -24,13 +24,13 @@ from mufakat.errors import (
     Unavailable,
     VersionMismatch,
 )
-from mufakat.locks import Held, Leadership, Lock
-from mufakat.messages import Draft, Message
-from mufakat.moves import Move
-from mufakat.queue_admin import DeadLetter, DeadLetters
-from mufakat.queues import Queue
-from mufakat.schedules import Schedule
-from mufakat.workers import Worker
+from .locks import Held, Leadership, Lock
+from .messages import Draft, Message
+from .moves import Move
+from .queue_admin import DeadLetter, DeadLetters
+from .queues import Queue
+from .schedules import Schedule
+from .workers import Worker
 
 __all__ = [
     "AlreadyDone",

@@ -7,8 +7,8 @@ import logging
 from base64 import b64decode, b64encode
 from typing import Any
 
-from mufakat._client_base import ClientBase
-from mufakat.errors import MufakatError
+from ._client_base import ClientBase
+from .errors import MufakatError
 
 #: Delay before a retry after a temporary error.
 PAUSE_SECONDS = 1.0

@@ -17,15 +17,15 @@ from types import TracebackType
 from typing import Any, Self
 from weakref import WeakKeyDictionary, WeakSet
 
-from mufakat._arguments import addresses_of, key_of, seconds, ssl_context_for, token_of
-from mufakat._breaker import Breaker, RejectedKeys
-from mufakat._calls import Calls
-from mufakat._isolation import Isolation
-from mufakat._link import ParseFloat
-from mufakat._nodes import Nodes
-from mufakat._tasks import Background
-from mufakat._threads import THREAD
-from mufakat.errors import Deadlock
+from ._arguments import addresses_of, key_of, seconds, ssl_context_for, token_of
+from ._connection.breaker import Breaker, RejectedKeys
+from ._connection.calls import Calls
+from ._connection.link import ParseFloat
+from ._connection.nodes import Nodes
+from ._isolation import Isolation
+from ._tasks import Background
+from ._threads import THREAD
+from .errors import Deadlock
 
 #: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.
 TIMEOUT_SECONDS = 10.0

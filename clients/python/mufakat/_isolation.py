@@ -23,8 +23,8 @@ from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, ref
 
-from mufakat._last_attempt import LastAttempt
-from mufakat.errors import MufakatError
+from ._last_attempt import LastAttempt
+from .errors import MufakatError
 
 #: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. The limit grows so that a
 #: suspect that takes a long time to crash the process is eventually still running alone when it does.

@@ -14,7 +14,7 @@ import asyncio
 from contextlib import suppress
 from typing import Protocol
 
-from mufakat.errors import MufakatError
+from .errors import MufakatError
 
 
 class Markable(Protocol):

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from mufakat._client_base import ClientBase
-from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable
+from ._client_base import ClientBase
+from .errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable
 
 #: Called with the number of processed messages and the number of messages at the start.
 Progress = Callable[[int, int], object]

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from mufakat.errors import MufakatError
+from .errors import MufakatError
 
 Result = TypeVar("Result")
 

@@ -19,7 +19,7 @@ from threading import RLock, Semaphore, Thread, current_thread
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from mufakat.errors import Unavailable
+from .errors import Unavailable
 
 Result = TypeVar("Result")
 

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from mufakat._encoding import NotFinite, decoded_with_non_finite, encode
+from ._encoding import NotFinite, decoded_with_non_finite, encode
 
 #: Maximum number of values and of bytes in one request.
 BATCH_MAX = 1_000

@@ -8,12 +8,12 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mappi
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
-from mufakat._arguments import seconds, several, text
-from mufakat._cached_keys import CallKey, KeyTemplate
-from mufakat._client_base import ClientBase
-from mufakat._filling import Filling
-from mufakat._subscription import Subscription
-from mufakat._values import as_type, batches, computed, returned_by
+from ._arguments import seconds, several, text
+from ._caching.filling import Filling
+from ._caching.key_templates import CallKey, KeyTemplate
+from ._client_base import ClientBase
+from ._connection.subscription import Subscription
+from ._values import as_type, batches, computed, returned_by
 
 #: Default duration of a *fill lease*: how long one caller may compute a missing value before the next caller may try.
 LEASE_SECONDS = 30.0

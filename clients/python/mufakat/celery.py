@@ -30,22 +30,16 @@ from typing import Any
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
 import mufakat
-from mufakat import sync
-from mufakat._adapters import acknowledge
-from mufakat._celery_address import client_of, with_token, without_token
-from mufakat._celery_prefetch import Prefetcher, Waker
-from mufakat._celery_routing import Declarations, RoutingChannel
-from mufakat._celery_transient import (
-    CACHE_REPLY_SUFFIX,
-    Mailbox,
-    TransientMessage,
-    is_reply_queue,
-    is_result_queue,
-    publish,
-)
-from mufakat._link import Unreachable
-from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable
-from mufakat.messages import END_SECONDS, Message
+
+from . import sync
+from ._adapters import acknowledge
+from ._celery.address import client_of, with_token, without_token
+from ._celery.prefetch import Prefetcher, Waker
+from ._celery.routing import Declarations, RoutingChannel
+from ._celery.transient import CACHE_REPLY_SUFFIX, Mailbox, TransientMessage, is_reply_queue, is_result_queue, publish
+from ._connection.link import Unreachable
+from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
+from .messages import END_SECONDS, Message
 
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 

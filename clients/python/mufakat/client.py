@@ -6,12 +6,12 @@ import asyncio
 import os
 from collections.abc import Sequence
 
-from mufakat._client_base import TIMEOUT_SECONDS, ClientBase
-from mufakat.backoff import Backoff
-from mufakat.caches import Cache
-from mufakat.locks import Lock
-from mufakat.messages import RETRY
-from mufakat.queues import Queue
+from ._client_base import TIMEOUT_SECONDS, ClientBase
+from .backoff import Backoff
+from .caches import Cache
+from .locks import Lock
+from .messages import RETRY
+from .queues import Queue
 
 
 class Client(ClientBase):

@@ -21,14 +21,14 @@ from typing import Any
 
 from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex, SerializedReturnType
 
-from mufakat._adapters import as_bytes, as_value
-from mufakat._breaker import ANSWER_SECONDS
-from mufakat._client_base import TIMEOUT_SECONDS
-from mufakat._threads import Portal
-from mufakat.caches import Cache
-from mufakat.client import Client
-from mufakat.errors import LockTimeout, MufakatError, Unavailable, VersionMismatch
-from mufakat.locks import Held
+from ._adapters import as_bytes, as_value
+from ._client_base import TIMEOUT_SECONDS
+from ._connection.breaker import ANSWER_SECONDS
+from ._threads import Portal
+from .caches import Cache
+from .client import Client
+from .errors import LockTimeout, MufakatError, Unavailable, VersionMismatch
+from .locks import Held
 
 #: Prefix of cache keys and lock keys.
 PREFIX = "dogpile:"

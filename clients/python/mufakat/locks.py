@@ -20,12 +20,12 @@ from math import ceil
 from types import MappingProxyType, TracebackType
 from typing import Any, TypeVar
 
-from mufakat._arguments import seconds, text
-from mufakat._calls import now_s
-from mufakat._client_base import ClientBase, Holder, asker
-from mufakat._tasks import Body
-from mufakat.backoff import BETWEEN_CALLS
-from mufakat.errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
+from ._arguments import seconds, text
+from ._client_base import ClientBase, Holder, asker
+from ._connection.calls import now_s
+from ._tasks import Body
+from .backoff import BETWEEN_CALLS
+from .errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
 
 Answer = TypeVar("Answer")
 

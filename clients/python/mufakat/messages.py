@@ -11,8 +11,8 @@ A *suspect* is a message that may have crashed an earlier consumer. The client r
 that `_isolation` describes.
 """
 
-from mufakat._consumer import EXTENDED_MAX, EXTENDED_SHARE, FORGOTTEN_SECONDS, Consumer
-from mufakat._message import END_SECONDS, LATER_FIELDS, REASON_MAX, RETRY, Draft, Message, Payload, reason_of
+from ._consuming.consumer import EXTENDED_MAX, EXTENDED_SHARE, FORGOTTEN_SECONDS, Consumer
+from ._consuming.message import END_SECONDS, LATER_FIELDS, REASON_MAX, RETRY, Draft, Message, Payload, reason_of
 
 __all__ = [
     "END_SECONDS",

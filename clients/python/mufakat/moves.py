@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from mufakat._arguments import text
-from mufakat._client_base import ClientBase
-from mufakat.errors import Refused
+from ._arguments import text
+from ._client_base import ClientBase
+from .errors import Refused
 
 
 @dataclass(frozen=True, slots=True)

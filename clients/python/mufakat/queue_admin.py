@@ -7,10 +7,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from mufakat._arguments import several
-from mufakat._client_base import ClientBase
-from mufakat._sweeps import Progress, sweep
-from mufakat.errors import Refused
+from ._arguments import several
+from ._client_base import ClientBase
+from ._sweeps import Progress, sweep
+from .errors import Refused
 
 #: Maximum page size of `queue.peek`.
 PAGE_MAX = 100

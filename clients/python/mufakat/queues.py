@@ -17,20 +17,20 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Generic, Literal, ParamSpec, overload
 
-from mufakat._arguments import concurrency_of, key_of, seconds, several, text
-from mufakat._client_base import ClientBase
-from mufakat._tasks import is_stopped_by
-from mufakat._threads import Threads
-from mufakat._values import BATCH_MAX, batches
-from mufakat.backoff import Backoff
-from mufakat.errors import MufakatError
-from mufakat.messages import END_SECONDS, RETRY, Consumer, Draft, Message, Payload, reason_of
-from mufakat.moves import Moving
-from mufakat.queue_admin import PAGE_MAX as PAGE_MAX
-from mufakat.queue_admin import Administering
-from mufakat.queue_admin import DeadLetter as DeadLetter
-from mufakat.queue_admin import DeadLetters as DeadLetters
-from mufakat.schedules import Scheduling
+from ._arguments import concurrency_of, key_of, seconds, several, text
+from ._client_base import ClientBase
+from ._tasks import is_stopped_by
+from ._threads import Threads
+from ._values import BATCH_MAX, batches
+from .backoff import Backoff
+from .errors import MufakatError
+from .messages import END_SECONDS, RETRY, Consumer, Draft, Message, Payload, reason_of
+from .moves import Moving
+from .queue_admin import PAGE_MAX as PAGE_MAX
+from .queue_admin import Administering
+from .queue_admin import DeadLetter as DeadLetter
+from .queue_admin import DeadLetters as DeadLetters
+from .schedules import Scheduling
 
 Arguments = ParamSpec("Arguments")
 #: How long a `dedup_id` blocks duplicates: until the message is done, or for the queue's `dedup_window`.

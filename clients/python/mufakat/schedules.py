@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
 
-from mufakat._arguments import seconds, text
-from mufakat._client_base import ClientBase
+from ._arguments import seconds, text
+from ._client_base import ClientBase
 
 #: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]

@@ -21,21 +21,22 @@ from types import TracebackType
 from typing import Any, Generic, ParamSpec, TypeVar, overload
 
 import mufakat
-from mufakat._arguments import several
-from mufakat._client_base import TIMEOUT_SECONDS
-from mufakat._sync_cache import Cache as Cache
-from mufakat._sync_moves import Moving
-from mufakat._sync_queue_admin import Administering
-from mufakat._sync_queue_admin import DeadLetters as DeadLetters
-from mufakat._sync_schedules import Scheduling
-from mufakat._threads import Portal
-from mufakat.backoff import Backoff
-from mufakat.caches import Change as Change
-from mufakat.errors import LockLost, Unavailable
-from mufakat.locks import lost_error
-from mufakat.messages import RETRY, Draft, Payload
-from mufakat.queue_admin import DeadLetter as DeadLetter
-from mufakat.queues import Dedup, Worker
+
+from ._arguments import several
+from ._client_base import TIMEOUT_SECONDS
+from ._sync.cache import Cache as Cache
+from ._sync.moves import Moving
+from ._sync.queue_admin import Administering
+from ._sync.queue_admin import DeadLetters as DeadLetters
+from ._sync.schedules import Scheduling
+from ._threads import Portal
+from .backoff import Backoff
+from .caches import Change as Change
+from .errors import LockLost, Unavailable
+from .locks import lost_error
+from .messages import RETRY, Draft, Payload
+from .queue_admin import DeadLetter as DeadLetter
+from .queues import Dedup, Worker
 
 Value = TypeVar("Value")
 Arguments = ParamSpec("Arguments")

@@ -36,13 +36,13 @@ from taskiq import (
 )
 from taskiq.depends.progress_tracker import TaskProgress
 
-from mufakat._adapters import acknowledge, as_bytes, as_value, pause_after
-from mufakat._encoding import NotFinite, check_finite
-from mufakat._send_once import send_once
-from mufakat._taskiq_occurrences import Occurrence, Occurrences
-from mufakat.client import connect
-from mufakat.errors import MufakatError
-from mufakat.messages import Consumer, Message
+from ._adapters import acknowledge, as_bytes, as_value, pause_after
+from ._encoding import NotFinite, check_finite
+from ._taskiq.occurrences import Occurrence, Occurrences
+from ._taskiq.send_once import send_once
+from .client import connect
+from .errors import MufakatError
+from .messages import Consumer, Message
 
 #: Duration of one long poll of an idle worker.
 WAIT_SECONDS = 60.0

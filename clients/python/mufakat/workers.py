@@ -1,3 +1,3 @@
 """Re-exports `Worker` for programs that import it from this module."""
 
-from mufakat.queues import Worker as Worker
+from .queues import Worker as Worker

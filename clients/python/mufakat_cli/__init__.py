@@ -1,13 +1,11 @@
 """The `mufakat` command. This package has the client commands. The server package adds those that run a cluster.
 
     entry, commands           entry point, and dispatch of a command line
-    lock, queue, cache, ...   the commands: their arguments and their output
+    lock/, queue/, cache, ... the commands: their arguments and their output
     connection                finds the cluster and sends requests to it
     site                      queries every node and combines the responses
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
-    running                   runs a program while a lock is held, or for each message of a queue
-    guard, guarded            a helper process that stops the program of `lock run` when the lock ends
-    periods                   finds the current period (such as a day) for a job that runs once per period (`--once`)
+    guard/                    a helper process that stops the program of `lock run` when the lock ends
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters
     values                    parses durations, commands and values
@@ -17,8 +15,7 @@
 This package is separate from the library package `mufakat`, because that package imports aiohttp, which is slow.
 """
 
-#: The client commands and their summaries in `mufakat --help`. Each name is a module of this package that defines a
-#: click command named `command`.
+#: The client commands and their summaries in `mufakat --help`.
 COMMANDS = {
     "lock": "Acquire, release and inspect locks.",
     "queue": "Send and receive messages, and manage queues.",
@@ -29,3 +26,5 @@ COMMANDS = {
     "doctor": "Find problems in a cluster and suggest fixes.",
     "completion": "Print the completion script for a shell.",
 }
+#: The module of each client command. It defines a click command named `command`.
+MODULES = {name: f"{__name__}.{name}{'.commands' if name in ('lock', 'queue') else ''}" for name in COMMANDS}

@@ -15,7 +15,7 @@ import shutil
 import sys
 from collections.abc import Iterable
 
-from mufakat_cli import COMMANDS
+from . import COMMANDS
 
 #: The Makefile sets this variable to "make", and a compose file to its `docker compose` command. The name begins
 #: with an underscore, because the nodes of older images reject unknown variables that begin with MUFAKAT_.

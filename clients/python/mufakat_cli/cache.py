@@ -4,12 +4,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.commands import ServiceCommands
-from mufakat_cli.connection import Cluster, with_cluster_and_json
-from mufakat_cli.databases import ESCAPE, escaped, name_in, readable
-from mufakat_cli.errors import NotFound
-from mufakat_cli.output import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
-from mufakat_cli.values import HELP, Seconds, value_of
+from .commands import ServiceCommands
+from .connection import Cluster, with_cluster_and_json
+from .databases import ESCAPE, escaped, name_in, readable
+from .errors import NotFound
+from .output import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
+from .values import HELP, Seconds, value_of
 
 if TYPE_CHECKING:
     from mufakat import Client

@@ -17,8 +17,8 @@ from typing import Any, BinaryIO, cast
 
 import click
 
-from mufakat_cli import COMMANDS
-from mufakat_cli.errors import SERVER_HINT, CommandFailed
+from . import COMMANDS, MODULES
+from .errors import SERVER_HINT, CommandFailed
 
 #: Entry point group in which the server package registers its commands, as one click group.
 GROUP = "mufakat.commands"
@@ -119,7 +119,7 @@ class DataCommands(click.Group):
         return [*COMMANDS]
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
-        return cast(click.Command, import_module(f"mufakat_cli.{name}").command) if name in COMMANDS else None
+        return cast(click.Command, import_module(MODULES[name]).command) if name in COMMANDS else None
 
     def invoke(self, context: click.Context) -> Any:
         try:
@@ -184,7 +184,7 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
         return
     from importlib.metadata import distributions
 
-    from mufakat_cli.version import running_version
+    from .version import running_version
 
     has_server = any(distributions(name="mufakat-server"))
     server = running_version("mufakat-server") if has_server else ""

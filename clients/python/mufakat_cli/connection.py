@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from mufakat_cli.advice import suggest
-from mufakat_cli.errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
-from mufakat_cli.output import Number, note, print_json, visible
+from .advice import suggest
+from .errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
+from .output import Number, note, print_json, visible
 
 if TYPE_CHECKING:
     from asyncio import Runner

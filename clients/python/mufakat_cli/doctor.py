@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.advice import advice
-from mufakat_cli.connection import GROUP, Cluster, with_cluster_and_json
-from mufakat_cli.errors import SERVER_HINT, CommandFailed
-from mufakat_cli.output import visible
+from .advice import advice
+from .connection import GROUP, Cluster, with_cluster_and_json
+from .errors import SERVER_HINT, CommandFailed
+from .output import visible
 
 if TYPE_CHECKING:
-    from mufakat_cli.findings import Finding
+    from .findings import Finding
 
 #: Maximum number of queues that are checked.
 QUEUES_MAX = 10_000
@@ -53,8 +53,8 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
-    from mufakat_cli.findings import findings_of
-    from mufakat_cli.site import NodeResponses, Site, members_of
+    from .findings import findings_of
+    from .site import NodeResponses, Site, members_of
 
     async def ask() -> tuple[list[NodeResponses], tuple[str, ...]]:
         async with Site(cluster.connection_info) as site:

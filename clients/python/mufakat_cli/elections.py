@@ -17,8 +17,8 @@ from typing import NamedTuple
 from rich.console import Group
 from rich.text import Text
 
-from mufakat_cli.output import visible
-from mufakat_cli.timeline import Election, Step
+from .output import visible
+from .timeline import Election, Step
 
 #: Width of a lane, in columns.
 WIDTH = 60

@@ -17,7 +17,7 @@ def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
     was_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if was_default:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    from mufakat_cli.commands import choose, installed_server
+    from .commands import choose, installed_server
 
     find_server = find_server or installed_server
     commands = choose(find_server)

@@ -16,8 +16,8 @@ from typing import IO, Any
 
 import click
 
-from mufakat_cli.advice import suggest
-from mufakat_cli.output import visible
+from .advice import suggest
+from .output import visible
 
 TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
 

@@ -12,10 +12,10 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
-from mufakat_cli.output import in_bytes, seconds
-from mufakat_cli.site import Member, NodeResponses, NoResponse, leader_of, members_of
-from mufakat_cli.too_new import describe_too_new, too_new_groups
-from mufakat_cli.version import differing
+from .output import in_bytes, seconds
+from .site import Member, NodeResponses, NoResponse, leader_of, members_of
+from .too_new import describe_too_new, too_new_groups
+from .version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
 DISK_FREE_FRACTION = 0.1

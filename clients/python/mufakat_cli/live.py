@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import click
 
-from mufakat_cli.connection import Cluster
-from mufakat_cli.errors import NoCluster
-from mufakat_cli.output import console, draw, print_json, visible
+from .connection import Cluster
+from .errors import NoCluster
+from .output import console, draw, print_json, visible
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from mufakat_cli.site import Site
+    from .site import Site
 
 #: Refresh interval of `--watch`.
 WATCH_SECONDS = 2.0
@@ -58,7 +58,7 @@ class View(Protocol, Generic[Sample]):
 def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: float) -> None:
     """Shows a view of all nodes until the user stops it. Raises `CommandFailed` if the first poll fails."""
     # Imported late, so that `--help` stays fast.
-    from mufakat_cli.site import Site
+    from .site import Site
 
     async def poll() -> None:
         async with Site(cluster.connection_info) as site:

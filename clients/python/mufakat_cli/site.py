@@ -16,12 +16,13 @@ from typing import Any
 from aiohttp import WSServerHandshakeError
 
 from mufakat._arguments import ssl_context_for
-from mufakat._link import NodeLost, Unreachable
-from mufakat._nodes import open_session
-from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
-from mufakat_cli.clock import ClockOffset
-from mufakat_cli.connection import ConnectionInfo
-from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
+from mufakat._connection.link import NodeLost, Unreachable
+from mufakat._connection.nodes import open_session
+from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
+
+from .clock import ClockOffset
+from .connection import ConnectionInfo
+from .errors import TOKEN_WANTED, CommandFailed, NoCluster
 
 #: A node that does not respond within this time is shown as `away`.
 RESPONSE_SECONDS = 2.0

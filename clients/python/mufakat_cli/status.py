@@ -10,12 +10,12 @@ from typing import Any
 
 import click
 
-from mufakat_cli.advice import advice
-from mufakat_cli.connection import Cluster, with_cluster_and_json
-from mufakat_cli.live import repeat, watch_option
-from mufakat_cli.output import NONE, in_bytes, print_table, visible
-from mufakat_cli.site import Member, NodeResponses, Site, members_of
-from mufakat_cli.version import differing
+from .advice import advice
+from .connection import Cluster, with_cluster_and_json
+from .live import repeat, watch_option
+from .output import NONE, in_bytes, print_table, visible
+from .site import Member, NodeResponses, Site, members_of
+from .version import differing
 
 HEADINGS = ("NODE", "GROUP", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from mufakat_cli.site import NodeResponses
+from .site import NodeResponses
 
 #: A step up to this long before the start is moved to the start. An earlier step is from a node that was cut off.
 EARLY_SECONDS_MAX = 1.0

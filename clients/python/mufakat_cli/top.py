@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mufakat_cli.connection import PAGE_MAX, Cluster, with_cluster_and_json
-from mufakat_cli.live import show
-from mufakat_cli.output import NONE, table
+from .connection import PAGE_MAX, Cluster, with_cluster_and_json
+from .live import show
+from .output import NONE, table
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from mufakat_cli.site import NodeResponses, Site
+    from .site import NodeResponses, Site
 
 #: Polling interval. The nodes sample their metrics every five seconds.
 POLL_SECONDS = 2.0

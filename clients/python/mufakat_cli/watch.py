@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mufakat_cli.connection import Cluster, with_cluster_and_json
-from mufakat_cli.live import show
-from mufakat_cli.output import NONE, in_bytes, seconds, table, visible
+from .connection import Cluster, with_cluster_and_json
+from .live import show
+from .output import NONE, in_bytes, seconds, table, visible
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from mufakat_cli.site import NodeResponses, Site
-    from mufakat_cli.timeline import Election
+    from .site import NodeResponses, Site
+    from .timeline import Election
 
 POLL_SECONDS = 1.0
 #: Maximum number of elections in the list below the timeline.
@@ -47,7 +47,7 @@ class WatchView:
         self._site = site
 
     async def poll(self) -> Sample:
-        from mufakat_cli.timeline import elections_of
+        from .timeline import elections_of
 
         status, elections = await self._site.ask_all("node.status", "node.elections")
         offsets_s = {node: clock.seconds for node, clock in self._site.clocks.items()}
@@ -56,7 +56,7 @@ class WatchView:
         return Sample(status, elections_of(elections, offsets_s, voter_counts))
 
     def document(self, sample: Sample) -> Mapping[str, Any]:
-        from mufakat_cli.status import document
+        from .status import document
 
         elections = [
             {
@@ -72,8 +72,8 @@ class WatchView:
         from rich.console import Group
         from rich.text import Text
 
-        from mufakat_cli.elections import render_election
-        from mufakat_cli.site import members_of
+        from .elections import render_election
+        from .site import members_of
 
         members = members_of(sample.status)
         rows = []

@@ -19,15 +19,16 @@ from typing import Literal
 from msgspec import Struct
 
 from mufakat_server.common.loop_budget import LoopBudget
-from mufakat_server.common.metric_families import Counter
+from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.cache.replicated.line import Transition
-from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+
+from ..replicated.line import Transition
+from ..replicated.store import TRANSITION_TOPIC
 
 #: Number of changes that are kept for clients that resume a watch.
 HISTORY_MAX = 10_000

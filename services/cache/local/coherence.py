@@ -15,20 +15,15 @@ with no `await` in between. `services.cache.local.lines` limits the number of li
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
-from mufakat_server.common.config import Settings
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.cache.local.lines import (
-    CACHED_RESPONSE_BYTES_MAX,
-    CACHED_RESPONSES,
-    LocalLine,
-    LocalLines,
-    make_local_lines,
-)
-from mufakat_server.services.cache.replicated.directory import STATES, I
-from mufakat_server.services.cache.replicated.line import Line, Transition
-from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
+
+from ..replicated.directory import STATES, I
+from ..replicated.line import Line, Transition
+from ..replicated.machine import CacheMachine
+from ..replicated.store import TRANSITION_TOPIC
+from .lines import CACHED_RESPONSE_BYTES_MAX, CACHED_RESPONSES, LocalLine, LocalLines, make_local_lines
 
 #: Maximum number of recently removed keys that a node remembers. Beyond that, it forgets the oldest removal. To be
 #: safe, it then assumes that any missing key may have been removed at the time of the forgotten removal.

@@ -29,18 +29,19 @@ from typing import Any
 
 from msgspec import Struct
 
-from mufakat_server.common.runtime import Background
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.deadlines import StepTimer
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.cache.replicated.commands import Delete, Fill, ReturnLeases
-from mufakat_server.services.cache.replicated.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
-from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC
-from mufakat_server.services.replicated.cancellations import Cancellations
-from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.raft.requests.deadlines import StepTimer
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.replicated.cancellations import Cancellations
+from mufakat_server.services.base.replicated.envelope import propose
+
+from ..replicated.commands import Delete, Fill, ReturnLeases
+from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC
+from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
 
 #: Maximum number of waiting callers per node, for all keys together.
 WAITING_MAX = 20_000

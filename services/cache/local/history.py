@@ -7,11 +7,12 @@ node serves from its local copy are not counted, because counting would slow dow
 import sys
 from collections.abc import Callable, Iterable, Sequence
 
-from mufakat_server.common.item_history import ItemHistory
+from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.cache.replicated.line import Transition
-from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
+
+from ..replicated.line import Transition
+from ..replicated.machine import CacheMachine
+from ..replicated.store import TRANSITION_TOPIC
 
 _COUNTERS = ("writes_per_s", "fills_per_s", "deleted_per_s", "expired_per_s", "evicted_per_s")
 #: The index in `_COUNTERS` for each cause of a change. A "fill" means that a node took a local copy of the value.

@@ -15,21 +15,22 @@ read lease from an earlier leader may still be valid (`raft.core.leases.is_open`
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from mufakat_server.common.metric_families import Histogram
+from mufakat_server.common.telemetry.metric_families import Histogram
 from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.withheld import IsDone
-from mufakat_server.services.cache.replicated.committing import BARRIER_TOPIC
-from mufakat_server.services.cache.replicated.directory import M
-from mufakat_server.services.cache.replicated.line import Invalidated, Transition
-from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
+from mufakat_server.raft.requests.withheld_responses import IsDone
+
+from ..replicated.committing import BARRIER_TOPIC
+from ..replicated.directory import M
+from ..replicated.line import Invalidated, Transition
+from ..replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
 #: The kinds of change to a line (`Transition.cause`) that make the holders' copies invalid.
 INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalidate"})
 
 
 class Invalidations:
-    """Tracks the cache's pending nodes. Implements `raft.withheld.Withheld`."""
+    """Tracks the cache's pending nodes. Implements `raft.requests.withheld_responses.Withheld`."""
 
     def __init__(self, node: RaftNode, wait_seconds: Histogram) -> None:
         self._node = node

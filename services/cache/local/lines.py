@@ -15,8 +15,9 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mufakat_server.common.config import Settings, SettingsError
-from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.common.settings.config import Settings, SettingsError
+
+from ..replicated.line import Line
 
 #: Maximum size of an encoded response that is cached with its line.
 CACHED_RESPONSE_BYTES_MAX = 16 << 10

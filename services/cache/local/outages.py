@@ -21,15 +21,16 @@ from contextlib import suppress
 from statistics import median_high
 from typing import NamedTuple
 
-from mufakat_server.common.logs import get_logger
+from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.quorum import quorum_value
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.cache.replicated.commands import Offsets, SetClocks
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.replicated.envelope import append_as_leader
-from mufakat_server.services.replicated.machine import RAISED_TOPIC
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import append_as_leader
+from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
+
+from ..replicated.commands import Offsets, SetClocks
 
 #: Without a restart, a time without a leader is an outage if it reaches this multiple of `election_timeout_max_ms`.
 OUTAGE_TIMEOUTS_MIN = 3

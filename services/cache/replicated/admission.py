@@ -17,10 +17,10 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from mufakat_server.services.cache.replicated.commands import BOOKKEEPING, DRAINING, ENQUEUING
-from mufakat_server.services.cache.replicated.limits import TAG_OVERHEAD_BYTES
-from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.policies import CATEGORIES, RESERVE_DIVISOR, Policy
+from .commands import BOOKKEEPING, DRAINING, ENQUEUING
+from .limits import TAG_OVERHEAD_BYTES
+from .line import Line
+from .policies import CATEGORIES, RESERVE_DIVISOR, Policy
 
 #: The names of the limits, in the order of `Usage.total`.
 _LIMITS = ("lines_max", "bytes_max")

@@ -4,17 +4,14 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.admission import Growth, counted
-from mufakat_server.services.cache.replicated.commands import STORING, SetEviction
-from mufakat_server.services.cache.replicated.limits import (
-    LINE_OVERHEAD_BYTES,
-    LINE_TAG_OVERHEAD_BYTES,
-    TAG_OVERHEAD_BYTES,
-)
-from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.open_commit import Written
-from mufakat_server.services.cache.replicated.policies import DEFAULT_POLICY, LOCK, POLICIES, POLICIES_SINCE
-from mufakat_server.services.cache.replicated.snapshots import SnapshotStore
+
+from .admission import Growth, counted
+from .commands import STORING, SetEviction
+from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
+from .line import Line
+from .open_commit import Written
+from .policies import DEFAULT_POLICY, LOCK, POLICIES, POLICIES_SINCE
+from .snapshots import SnapshotStore
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
 EVICTION_BEHIND = {

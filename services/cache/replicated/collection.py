@@ -16,9 +16,9 @@ from typing import cast, final
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.leaves import Found, Leaf, NarrowLeaf, joined
-from mufakat_server.services.cache.replicated.leaves import Page as Page
-from mufakat_server.services.cache.replicated.limits import COLLECTION_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES
+from .leaves import Found, Leaf, NarrowLeaf, joined
+from .leaves import Page as Page
+from .limits import COLLECTION_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES
 
 CHILDREN_MAX = 32
 #: A leaf that shrinks to this number of elements is joined with a neighbor, if they fit into one leaf.

@@ -12,9 +12,10 @@ from typing import Any, ClassVar, NamedTuple
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.collection import Splice
-from mufakat_server.services.cache.replicated.subscriptions import Subscription
-from mufakat_server.services.replicated.envelope import Command, unpack_command
+from mufakat_server.services.base.replicated.envelope import Command, unpack_command
+
+from .collection import Splice
+from .subscriptions import Subscription
 
 #: Maximum number of keys in one `FillMany`, `PutMany` or `Commit`.
 KEYS_MAX = 1000

@@ -5,27 +5,16 @@ from operator import itemgetter
 from sys import intern
 from typing import Any
 
-from mufakat_server.common.large_dict import PART_MASK
+from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.admitting import AdmittingStore
-from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.cache.replicated.commands import (
-    DRAINING,
-    KEEP_EXPIRY,
-    KEEP_VALUE,
-    MOVED,
-    TRANSIENT,
-    Commit,
-    Edit,
-    SetClocks,
-    StagePart,
-)
-from mufakat_server.services.cache.replicated.directory import I, M
-from mufakat_server.services.cache.replicated.kept_replies import REPLIED_TOPIC, Replied
-from mufakat_server.services.cache.replicated.key_tags import KEY_TAGS_SINCE, key_tag
-from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.open_commit import Removed, Written
-from mufakat_server.services.cache.replicated.policies import (
+
+from .admitting import AdmittingStore
+from .collection import Collection
+from .commands import DRAINING, KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Commit, Edit, SetClocks, StagePart
+from .directory import I, M
+from .line import Line
+from .open_commit import Removed, Written
+from .policies import (
     CLAIMED,
     CLAIMED_BYTES_MAX,
     EXPIRING,
@@ -36,9 +25,11 @@ from mufakat_server.services.cache.replicated.policies import (
     PINNED_EXPIRING,
     PLAIN,
 )
-from mufakat_server.services.cache.replicated.precomputed import Precomputed
-from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
-from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
+from .precomputed import Precomputed
+from .subscriptions import MESSAGES_TOPIC
+from .tables.kept_replies import REPLIED_TOPIC, Replied
+from .tables.key_tags import KEY_TAGS_SINCE, key_tag
+from .tables.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 
 #: Event topic: `(log index, result)` of a commit that had no effect.
 FAILED_TOPIC = "cache.commit_failed"

@@ -8,7 +8,8 @@ swept, so the command keeps the keys that it saw at its start. The decision is o
 that finds an undecided commit discards it, and a leader that finds a decided commit completes it.
 
 Other commands run between these entries. The leader holds back those that use the commit's keys
-(`services.redis.writes.reservations`). Atomicity does not depend on that, because `apply` rejects such commands.
+(`services.protocols.redis.writes.reservations`). Atomicity does not depend on that, because `apply` rejects such
+commands.
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,21 +20,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.cache.replicated.commands import (
-    CONTINUED,
-    BeginLarge,
-    DecideLarge,
-    Message,
-    SettleLarge,
-    StagePart,
-)
-from mufakat_server.services.cache.replicated.committing import CommitStore, apply_edit, mismatch, version_of
-from mufakat_server.services.cache.replicated.kept_replies import REPLIED_TOPIC, Replied
-from mufakat_server.services.cache.replicated.key_tags import key_tag
-from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Progress, Removed, Written
-from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
-from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
+
+from .collection import Collection
+from .commands import CONTINUED, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
+from .committing import CommitStore, apply_edit, mismatch, version_of
+from .open_commit import OpenCommit, Progress, Removed, Written
+from .subscriptions import MESSAGES_TOPIC
+from .tables.kept_replies import REPLIED_TOPIC, Replied
+from .tables.key_tags import key_tag
+from .used_names import read_names, tag_name, written_names
 
 #: One entry moves at most this many changes into the store, and publishes this many messages.
 SETTLED_PER_ENTRY_MAX = 500

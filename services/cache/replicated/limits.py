@@ -1,10 +1,10 @@
-"""Defines the replicated limits of the cache (see `services.replicated.limits`). A line is a key with its value.
+"""Defines the replicated limits of the cache (see `services.base.replicated.limits`). A line is a key with its value.
 
 Eviction is part of applying the log, so all replicas must use the same limits. The number of lines that a node
 serves from its own memory is a separate, local setting (`services.cache.local.lines`).
 """
 
-from mufakat_server.services.replicated.limits import Limit
+from mufakat_server.services.base.replicated.limits import Limit
 
 #: Measured memory overhead per line, excluding key, value and tags: the object, its deadline and its table slots.
 LINE_OVERHEAD_BYTES = 350

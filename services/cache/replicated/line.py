@@ -29,11 +29,12 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.cache.replicated.directory import Directories, Directory
-from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
-from mufakat_server.services.cache.replicated.policies import PLAIN, basic_category
-from mufakat_server.services.replicated.limits import text_bytes
+from mufakat_server.services.base.replicated.limits import text_bytes
+
+from .collection import Collection
+from .directory import Directories, Directory
+from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
+from .policies import PLAIN, basic_category
 
 
 class Line(msgspec.Struct, frozen=True, gc=False):

@@ -11,7 +11,9 @@ from sys import intern
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.commands import (
+from mufakat_server.services.base.replicated.envelope import Command
+
+from .commands import (
     COMMANDS,
     Barrier,
     BeginLarge,
@@ -36,21 +38,14 @@ from mufakat_server.services.cache.replicated.commands import (
     StagePart,
     decode,
 )
-from mufakat_server.services.cache.replicated.committing import ELEMENTS_PER_WORK, mismatch, version_of
-from mufakat_server.services.cache.replicated.directory import I, M
-from mufakat_server.services.cache.replicated.large_commits import RESERVED, LargeCommitStore
-from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.open_commit import Written
-from mufakat_server.services.cache.replicated.policies import (
-    EXPIRING,
-    PERMANENT,
-    PERMANENT_CATEGORIES,
-    PLAIN,
-    POLICIES_SINCE,
-)
-from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX
-from mufakat_server.services.cache.replicated.subscriptions import SUBSCRIPTIONS_TOPIC
-from mufakat_server.services.replicated.envelope import Command
+from .committing import ELEMENTS_PER_WORK, mismatch, version_of
+from .directory import I, M
+from .large_commits import RESERVED, LargeCommitStore
+from .line import Line
+from .open_commit import Written
+from .policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN, POLICIES_SINCE
+from .store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX
+from .subscriptions import SUBSCRIPTIONS_TOPIC
 
 #: Range of the integers that `Incr` supports.
 INTEGER_MIN = -(2**63)

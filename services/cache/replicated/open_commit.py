@@ -18,9 +18,9 @@ from typing import Any
 from msgspec import Struct, field, to_builtins
 from msgspec.structs import astuple
 
-from mufakat_server.services.cache.replicated.admission import Growth
-from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.cache.replicated.commands import Message
+from .admission import Growth
+from .collection import Collection
+from .commands import Message
 
 
 class Written(Struct, frozen=True, gc=False):

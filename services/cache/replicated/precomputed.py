@@ -6,8 +6,8 @@ if all three match. So it does not matter who wrote the entry, or what has happe
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.collection import Collection, Splice
-from mufakat_server.services.cache.replicated.commands import Edit
+from .collection import Collection, Splice
+from .commands import Edit
 
 
 class Precomputed(Struct, frozen=True, gc=False):

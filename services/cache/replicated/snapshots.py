@@ -6,13 +6,14 @@ from typing import Any
 
 from msgspec import convert
 
-from mufakat_server.common.merge_sort import sorted_in_runs
-from mufakat_server.services.cache.replicated.commands import Offsets
-from mufakat_server.services.cache.replicated.line import Line, decode_lines, encode_lines
-from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Progress
-from mufakat_server.services.cache.replicated.policies import PINNED, POLICIES
-from mufakat_server.services.cache.replicated.recency import RECENCY
-from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.common.structures.merge_sort import sorted_in_runs
+
+from .commands import Offsets
+from .line import Line, decode_lines, encode_lines
+from .open_commit import OpenCommit, Progress
+from .policies import PINNED, POLICIES
+from .store import LineStore
+from .tables.recency import RECENCY
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
 

@@ -11,9 +11,9 @@ A line is dead as soon as it expires or one of its tags is invalidated, and no l
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
-(`services.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough room
-for a large value, later entries continue the eviction. Meanwhile, new writes are rejected if the store is more than
-1/16 above its line limit or its byte limit.
+(`services.base.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough
+room for a large value, later entries continue the eviction. Meanwhile, new writes are rejected if the store is more
+than 1/16 above its line limit or its byte limit.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,32 +23,33 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mufakat_server.common.large_dict import PART_MASK
-from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.common.structures.large_dict import PART_MASK
+from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.admission import Admission
-from mufakat_server.services.cache.replicated.checksum_order import ChecksumOrder
-from mufakat_server.services.cache.replicated.chunked_dict import KeySet
-from mufakat_server.services.cache.replicated.commands import BeginLarge, Offsets
-from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
-from mufakat_server.services.cache.replicated.directory import Directories, Directory, State
-from mufakat_server.services.cache.replicated.fill_leases import FillLease, FillLeases
-from mufakat_server.services.cache.replicated.kept_replies import KeptReplies
-from mufakat_server.services.cache.replicated.last_commits import LastCommits
-from mufakat_server.services.cache.replicated.limits import LIMITS, TAG_OVERHEAD_BYTES
-from mufakat_server.services.cache.replicated.line import Invalidated, Line, Statistics, Transition
-from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Written
-from mufakat_server.services.cache.replicated.policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
-from mufakat_server.services.cache.replicated.precomputed import Precomputed
-from mufakat_server.services.cache.replicated.recency import RecentLines
-from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
-from mufakat_server.services.cache.replicated.scripts import Scripts
-from mufakat_server.services.cache.replicated.subscriptions import Subscriptions
-from mufakat_server.services.cache.replicated.tags import Tags
-from mufakat_server.services.cache.replicated.uploads import Uploads
-from mufakat_server.services.cache.replicated.used_names import count_keys
-from mufakat_server.services.replicated.limits import Limits
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from .admission import Admission
+from .commands import BeginLarge, Offsets
+from .directory import Directories, Directory, State
+from .limits import LIMITS, TAG_OVERHEAD_BYTES
+from .line import Invalidated, Line, Statistics, Transition
+from .open_commit import OpenCommit, Written
+from .policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
+from .precomputed import Precomputed
+from .subscriptions import Subscriptions
+from .tables.checksum_order import ChecksumOrder
+from .tables.chunked_dict import KeySet
+from .tables.deadlines import Deadlines, sweep_time_ms
+from .tables.fill_leases import FillLease, FillLeases
+from .tables.kept_replies import KeptReplies
+from .tables.last_commits import LastCommits
+from .tables.recency import RecentLines
+from .tables.removals import REMOVALS_SINCE, Removals
+from .tables.scripts import Scripts
+from .tables.tags import Tags
+from .uploads import Uploads
+from .used_names import count_keys
 
 #: A sweep frees at most this many of each: expired lines, invalidated lines, expired leases to compute a value.
 SWEPT_PER_ENTRY_MAX = 1000

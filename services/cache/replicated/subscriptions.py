@@ -2,7 +2,7 @@
 
 With this table, any node can count the subscribers of the whole cluster, and can find the client that has been
 blocked for the longest time. The delivery of messages and elements works without the table. Each node updates its
-own rows and limits their number (`services.redis.registry`).
+own rows and limits their number (`services.protocols.redis.client_state.subscription_table`).
 """
 
 from collections.abc import Iterable, Iterator

@@ -8,9 +8,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from mufakat_server.services.cache.replicated.commands import Joined, Piece
-from mufakat_server.services.cache.replicated.used_names import written_names
-from mufakat_server.services.replicated.envelope import Command, encode_command
+from mufakat_server.services.base.replicated.envelope import Command, encode_command
+
+from .commands import Joined, Piece
+from .used_names import written_names
 
 PIECE_BYTES = 512 << 10
 #: A new upload is rejected while the other uploads have announced this many bytes.

@@ -4,18 +4,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any
 
-from mufakat_server.services.cache.replicated.commands import (
-    Barrier,
-    Commit,
-    Delete,
-    Fill,
-    FillMany,
-    Incr,
-    Invalidate,
-    Joined,
-    Put,
-    PutMany,
-)
+from .commands import Barrier, Commit, Delete, Fill, FillMany, Incr, Invalidate, Joined, Put, PutMany
 
 
 def tag_name(tag: str) -> str:

@@ -11,9 +11,10 @@ from contextlib import suppress
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.lock.replicated.commands import DropWaiters
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import propose
+
+from ..replicated.commands import DropWaiters
 
 #: Interval at which the leader checks for silent nodes while requests are waiting.
 LOOK_S = 0.5

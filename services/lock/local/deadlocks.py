@@ -7,9 +7,10 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
-from mufakat_server.common.tokens import Prefixes
+from mufakat_server.common.settings.tokens import Prefixes
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.lock.replicated.graph import DEADLOCK_TOPIC, Deadlock
+
+from ..replicated.graph import DEADLOCK_TOPIC, Deadlock
 
 REMEMBERED_MAX = 100
 

@@ -1,8 +1,9 @@
 """Records the recent numbers of holders and waiters of individual locks, for the charts of the web page."""
 
-from mufakat_server.common.item_history import ItemHistory
+from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.lock.replicated.machine import LockMachine
+
+from ..replicated.machine import LockMachine
 
 
 class LockHistory(ItemHistory):

@@ -6,7 +6,7 @@ A request that cannot be granted at once joins the lock's wait list. Then one of
 - The request is dropped from the wait list, or its outcome is unknown (for example after a snapshot). If there is
   time left, the node proposes the request again. This is safe, because the state machine recognizes the id.
 - The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
-  until the cancellation is confirmed (`services.replicated.cancellations`).
+  until the cancellation is confirmed (`services.base.replicated.cancellations`).
 
 If a request is granted after its client has left, the node releases the lock.
 """
@@ -17,22 +17,23 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from mufakat_server.common.runtime import Background
-from mufakat_server.raft.deadlines import step_timeout
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.requests.deadlines import step_timeout
+from mufakat_server.raft.snapshots.yielding import in_batches
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.raft.yielding import in_batches
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
-from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
-from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
-from mufakat_server.services.replicated.cancellations import Cancellations
-from mufakat_server.services.replicated.envelope import propose
-from mufakat_server.services.replicated.idempotency import CANCELLED
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.replicated.cancellations import Cancellations
+from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.idempotency import CANCELLED
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from ..replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
+from ..replicated.machine import LockMachine
+from ..replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
 
 #: Pause before the node retries a request after an unknown outcome.
 RETRY_S = 0.1

@@ -18,9 +18,10 @@ might close an undetected cycle.
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from mufakat_server.common.large_dict import TextDict
-from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
-from mufakat_server.services.lock.replicated.tables import LockTables
+from mufakat_server.common.structures.large_dict import TextDict
+
+from .records import Hold, Lock, Waiter
+from .tables import LockTables
 
 #: Maximum number of visits in one search. Enough for two locks, each with 10,000 holders and 10,000 waiters.
 STEPS_MAX = 40_000

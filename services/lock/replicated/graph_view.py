@@ -11,10 +11,10 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 
-from mufakat_server.services.lock.replicated import queries
-from mufakat_server.services.lock.replicated.queries import Answer
-from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
-from mufakat_server.services.lock.replicated.tables import LockTables
+from . import queries
+from .queries import Answer
+from .records import MODES, Hold, Lock, Waiter
+from .tables import LockTables
 
 #: Maximum number of holders, and of waiters, shown per lock. There is one exception: if a query came to the lock by
 #: following an owner's edge, that owner is always shown too. The code calls this owner `reached_by`.

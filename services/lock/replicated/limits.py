@@ -2,11 +2,12 @@
 
 A hold is one grant of a key to an owner. A waiter is an owner's entry in the wait list of a key. Every number here
 affects results, so it must be equal on all nodes of the group. The values in `LIMITS` are replicated and can be
-changed at run time (see `services.replicated.limits`). The constants must never change.
+changed at run time (see `services.base.replicated.limits`). The constants must never change.
 """
 
-from mufakat_server.services.lock.replicated.records import Hold, Waiter
-from mufakat_server.services.replicated.limits import Limit, text_bytes
+from mufakat_server.services.base.replicated.limits import Limit, text_bytes
+
+from .records import Hold, Waiter
 
 #: Measured memory use of a hold with a ttl, without its strings: the record, lock, expiry and index entries.
 HOLD_OVERHEAD_BYTES = 512

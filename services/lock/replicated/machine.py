@@ -32,34 +32,20 @@ from itertools import islice
 from sys import maxsize
 from typing import Any
 
-from mufakat_server.common.large_dict import PART_MASK
+from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated import graph_view, queries
-from mufakat_server.services.lock.replicated.commands import (
-    Acquire,
-    AcquireMany,
-    CancelWait,
-    CancelWaits,
-    DropWaiters,
-    ForceRelease,
-    Release,
-    Renew,
-)
-from mufakat_server.services.lock.replicated.limits import LOCKS_MAX, PERIODS_QUOTA
-from mufakat_server.services.lock.replicated.multi_lock import MultiLock
-from mufakat_server.services.lock.replicated.queries import Answer
-from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
-from mufakat_server.services.lock.replicated.tables import LockTables
-from mufakat_server.services.lock.replicated.wait_lists import (
-    OUTCOME_TOPIC,
-    STEPS_PER_ENTRY_MAX,
-    WaitOutcome,
-    done,
-    granted,
-)
-from mufakat_server.services.lock.replicated.waiters import full, new_waiter, refuse_deadlock
-from mufakat_server.services.replicated.idempotency import CANCELLED
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.idempotency import CANCELLED
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from . import graph_view, queries
+from .commands import Acquire, AcquireMany, CancelWait, CancelWaits, DropWaiters, ForceRelease, Release, Renew
+from .limits import LOCKS_MAX, PERIODS_QUOTA
+from .multi_lock import MultiLock
+from .queries import Answer
+from .records import Hold, Listener, Lock, Waiter
+from .tables import LockTables
+from .wait_lists import OUTCOME_TOPIC, STEPS_PER_ENTRY_MAX, WaitOutcome, done, granted
+from .waiters import full, new_waiter, refuse_deadlock
 
 #: Maximum number of requests that one `DropWaiters` removes.
 DROPPED_PER_ENTRY_MAX = 1_000

@@ -8,11 +8,12 @@ each hold separately. Cancelling the request ends all its holds.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated.commands import AcquireMany
-from mufakat_server.services.lock.replicated.queries import Answer
-from mufakat_server.services.lock.replicated.records import Hold, Waiter
-from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, granted_all
-from mufakat_server.services.lock.replicated.waiters import Waiters, new_waiter, refuse_deadlock
+
+from .commands import AcquireMany
+from .queries import Answer
+from .records import Hold, Waiter
+from .wait_lists import OUTCOME_TOPIC, WaitOutcome, granted_all
+from .waiters import Waiters, new_waiter, refuse_deadlock
 
 OWN_LOCK = "You hold one of these locks yourself; release it before you ask for several."
 

@@ -8,8 +8,8 @@ removes a few old records, so unused keys disappear and the work per entry stays
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from mufakat_server.common.large_dict import NumberDict, TextDict
-from mufakat_server.services.replicated.limits import text_bytes
+from mufakat_server.common.structures.large_dict import NumberDict, TextDict
+from mufakat_server.services.base.replicated.limits import text_bytes
 
 #: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000

@@ -7,7 +7,7 @@ The functions are read-only. A `Hold` is one grant of a key to an owner, and has
 from itertools import islice
 from typing import Any
 
-from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
+from .records import MODES, Hold, Lock, Waiter
 
 #: Maximum number of holders in a rejection or a list row; `holder_count` has the total. A rejection must stay
 #: small, because it is stored to answer retries with the same idempotency key.

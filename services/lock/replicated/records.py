@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mufakat_server.services.lock.replicated.commands import Acquire
+from .commands import Acquire
 
 MODES = {True: "exclusive", False: "shared"}
 

@@ -24,9 +24,9 @@ from collections.abc import Iterator
 from operator import attrgetter
 from sys import maxsize
 
-from mufakat_server.services.lock.replicated.graph import Search, path_to
-from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
-from mufakat_server.services.lock.replicated.tables import LockTables
+from .graph import Search, path_to
+from .records import Hold, Lock, Waiter
+from .tables import LockTables
 
 #: The cost in steps of adding an owner to set 2, and of examining a waiter or a hold. The values reflect measured
 #: CPU time. Never change them: replicas of different releases would disagree about which requests exceed the limit.

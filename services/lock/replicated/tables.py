@@ -15,12 +15,13 @@ from typing import Any
 
 from msgspec.structs import astuple, replace
 
-from mufakat_server.common.large_dict import PART_BITS, PART_MASK, NumberDict, TextDict
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.lock.replicated.limits import hold_bytes, waiter_bytes
-from mufakat_server.services.lock.replicated.periods import DonePeriods
-from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
+from mufakat_server.common.structures.large_dict import PART_BITS, PART_MASK, NumberDict, TextDict
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+from .commands import Acquire
+from .limits import hold_bytes, waiter_bytes
+from .periods import DonePeriods
+from .records import Hold, Listener, Lock, Waiter
 
 #: The format version of the snapshot records. In version 1, a waiter had only one request.
 SNAPSHOT_VERSION = 2

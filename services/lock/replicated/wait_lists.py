@@ -13,14 +13,15 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mufakat_server.common.large_dict import PART_MASK
+from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated import queries
-from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.lock.replicated.queries import Answer
-from mufakat_server.services.lock.replicated.records import MODES, Hold, Listener, Lock, Waiter
-from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from . import queries
+from .commands import Acquire
+from .queries import Answer
+from .records import MODES, Hold, Listener, Lock, Waiter
+from .tables import NEVER_MS, LockTables
 
 #: A sweep stops once (items removed + events emitted) reaches this number, but not in the middle of a wait list.
 SWEPT_PER_ENTRY_MAX = 1000

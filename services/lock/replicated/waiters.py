@@ -9,8 +9,11 @@ from sys import intern
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany
-from mufakat_server.services.lock.replicated.graph import (
+from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from .commands import Acquire, AcquireMany
+from .graph import (
     CYCLE_SHOWN_MAX,
     DEADLOCK_TOPIC,
     STEPS_MAX,
@@ -20,13 +23,11 @@ from mufakat_server.services.lock.replicated.graph import (
     describe_cycle,
     may_be_waited_for,
 )
-from mufakat_server.services.lock.replicated.limits import LIMITS
-from mufakat_server.services.lock.replicated.queries import Answer
-from mufakat_server.services.lock.replicated.records import Hold, Listener, Waiter
-from mufakat_server.services.lock.replicated.reordering import Reordering, is_holder_cycle
-from mufakat_server.services.lock.replicated.wait_lists import WaitLists, granted, granted_all
-from mufakat_server.services.replicated.limits import Limits
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from .limits import LIMITS
+from .queries import Answer
+from .records import Hold, Listener, Waiter
+from .reordering import Reordering, is_holder_cycle
+from .wait_lists import WaitLists, granted, granted_all
 
 #: From this version of the log format on, the deadlock search is skipped if no cycle is possible. Earlier versions
 #: always search, and reject the request if the search takes too many steps.

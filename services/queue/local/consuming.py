@@ -17,17 +17,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mufakat_server.common.runtime import Background
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.queue.local.waiting import Waiter, WaitLists
-from mufakat_server.services.queue.replicated import queries
-from mufakat_server.services.queue.replicated.commands import Dequeue, GiveBack, Nack, Pop
-from mufakat_server.services.queue.replicated.delivery_results import nothing_for
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.replicated.cancellations import Cancellations
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.replicated.cancellations import Cancellations
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from ..replicated import queries
+from ..replicated.commands import Dequeue, GiveBack, Nack, Pop
+from ..replicated.delivery_results import nothing_for
+from ..replicated.life_cycle import QueueStore
+from .waiting import Waiter, WaitLists
 
 #: A waiting consumer also polls at this interval, because installing a Raft snapshot adds messages without waking it.
 RECHECK_S = 1.0

@@ -15,14 +15,15 @@ from mufakat_server.common.clock import since_1970_ms
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.queue.bodies import NewMessage
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
-from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
-from mufakat_server.services.replicated.envelope import propose
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from ..bodies import NewMessage
+from ..replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
+from ..replicated.delays import DATES_TOPIC
+from .consuming import store_of
 
 Send = Enqueue | EnqueueBatch | AckThen
 

@@ -2,10 +2,11 @@
 
 from itertools import islice
 
-from mufakat_server.common.item_history import ItemHistory
+from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.queue.replicated.queries import dead_letters
-from mufakat_server.services.queue.replicated.store import QueueStore
+
+from ..replicated.life_cycle import QueueStore
+from ..replicated.queries import dead_letters
 
 #: This many queues are always recorded: the oldest, so that the selection is stable. Others are recorded on request.
 QUEUES_RECORDED_MAX = 200

@@ -4,11 +4,12 @@ and make a message ready at its `not_before` time."""
 import asyncio
 
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.queue.local.dates import report_dates
-from mufakat_server.services.queue.moves.runner import carry_out_moves
-from mufakat_server.services.queue.schedules.runner import run_schedules
-from mufakat_server.services.queue.sweeps.runner import finish_sweeps
+from mufakat_server.services.base.node.context import NodeContext
+
+from ..moves.runner import carry_out_moves
+from ..schedules.runner import run_schedules
+from ..sweeps.runner import finish_sweeps
+from .dates import report_dates
 
 
 async def run_leader_tasks(context: NodeContext, node: RaftNode) -> None:

@@ -8,12 +8,13 @@ By default the oldest queues are labelled, so that a new queue never takes the l
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
-from mufakat_server.common.metric_families import CounterFamily, GaugeFamily
-from mufakat_server.common.metrics import Metrics, Sample
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated import queries
-from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily
+from mufakat_server.common.telemetry.metrics import Metrics, Sample
+from mufakat_server.services.base.api.call import Call
+
+from ..replicated import queries
+from ..replicated.life_cycle import QueueStore
+from .waiting import WaitLists
 
 #: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100

@@ -12,13 +12,14 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from mufakat_server.services.api.audit import AuditEntry, result_of
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.queue.answers import Removals
-from mufakat_server.services.queue.replicated.commands import Configure
-from mufakat_server.services.queue.replicated.messages import DEAD, IN_FLIGHT, Message
-from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
-from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.base.api.audit import AuditEntry, result_of
+from mufakat_server.services.base.api.call import Call
+
+from ..answers import Removals
+from ..replicated.commands import Configure
+from ..replicated.life_cycle import QueueStore
+from ..replicated.messages import DEAD, IN_FLIGHT, Message
+from ..replicated.state import Queue, QueueSettings
 
 #: Number of messages that are checked before other tasks can run.
 MESSAGES_PER_SLICE = 2_000

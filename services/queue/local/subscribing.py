@@ -19,27 +19,19 @@ from typing import Any
 import msgspec
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.runtime import Background
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.answers import check
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.queue.answers import Message, with_raw_payloads
-from mufakat_server.services.queue.local.consuming import RECHECK_S, ask, consumer_args, store_of, unseen, wait_ready
-from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated import queries
-from mufakat_server.services.queue.replicated.commands import (
-    Ack,
-    AckBatch,
-    AckThen,
-    Dequeue,
-    Extend,
-    GiveBack,
-    Nack,
-    Reject,
-)
-from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
-from mufakat_server.services.replicated.cancellations import Cancellations
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.answers import check
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.replicated.cancellations import Cancellations
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from ..answers import Message, with_raw_payloads
+from ..replicated import queries
+from ..replicated.commands import Ack, AckBatch, AckThen, Dequeue, Extend, GiveBack, Nack, Reject
+from ..replicated.messages import IN_FLIGHT
+from .consuming import RECHECK_S, ask, consumer_args, store_of, unseen, wait_ready
+from .waiting import WaitLists
 
 #: Maximum number of messages that a subscription gets at once, so that other consumers also get their turn.
 PUSH_BATCH_MAX = 32

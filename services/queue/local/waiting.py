@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
-from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
-from mufakat_server.services.api.errors import refused
-from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000

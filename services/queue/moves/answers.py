@@ -5,8 +5,9 @@ from typing import Literal
 from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.common.clock import Moment
-from mufakat_server.services.api.answers import Answer, NotDone
-from mufakat_server.services.queue.moves.state import FailureReason, MoveState
+from mufakat_server.services.base.api.answers import Answer, NotDone
+
+from .state import FailureReason, MoveState
 
 
 class MoveBegun(Answer, kw_only=True):

@@ -16,14 +16,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.moves.scope import MoveScope
-from mufakat_server.services.queue.moves.state import MOVES_MAX, FailureReason, MoveRecord
-from mufakat_server.services.queue.replicated.capacity import Capacity, quota
-from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
-from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message
-from mufakat_server.services.queue.replicated.state import Lane, Queue
-from mufakat_server.services.queue.replicated.store import QueueStore
+
+from ..replicated.capacity import Capacity, quota
+from ..replicated.contents import REQUEUE_SINCE
+from ..replicated.life_cycle import QueueStore
+from ..replicated.messages import NO_DETAILS, Details, Message
+from ..replicated.state import Lane, Queue
+from .commands import CancelMove, Move, MoveOn, Step
+from .scope import MoveScope
+from .state import MOVES_MAX, FailureReason, MoveRecord
 
 Answer = dict[str, Any]
 #: `(lane, id, message)`. A lane lists the ready ids of one priority.

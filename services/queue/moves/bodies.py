@@ -7,8 +7,9 @@ from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, NewName, check_name
-from mufakat_server.services.queue.bodies import check_queue
-from mufakat_server.services.queue.moves.commands import Move
+
+from ..bodies import check_queue
+from .commands import Move
 
 PER_SECOND_MAX = 100_000
 

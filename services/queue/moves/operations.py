@@ -2,21 +2,22 @@
 
 from msgspec import UNSET
 
-from mufakat_server.services.api.answers import NotKept, to_answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import get, post
-from mufakat_server.services.queue.bodies import message_id_of
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.moves import bodies
-from mufakat_server.services.queue.moves.answers import Move, MoveBegun, MoveCancelled, Moves, NotRunning, UnderWay
-from mufakat_server.services.queue.moves.apply import is_blocked
-from mufakat_server.services.queue.moves.commands import CancelMove
-from mufakat_server.services.queue.moves.state import MoveRecord
-from mufakat_server.services.queue.operations import check_queue_name
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.schedules.due_times import moment_of
-from mufakat_server.services.queue.schedules.operations import queue as queue
+from mufakat_server.services.base.api.answers import NotKept, to_answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import get, post
+
+from ..bodies import message_id_of
+from ..local.consuming import store_of
+from ..operations import check_queue_name
+from ..replicated.life_cycle import QueueStore
+from ..schedules.due_times import moment_of
+from ..schedules.operations import queue as queue
+from . import bodies
+from .answers import Move, MoveBegun, MoveCancelled, Moves, NotRunning, UnderWay
+from .apply import is_blocked
+from .commands import CancelMove
+from .state import MoveRecord
 
 _BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
 

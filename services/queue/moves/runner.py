@@ -10,13 +10,14 @@ from contextlib import suppress
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.moves.apply import is_blocked
-from mufakat_server.services.queue.moves.commands import MoveOn, Step
-from mufakat_server.services.queue.moves.state import MoveRecord
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import propose
+
+from ..local.consuming import store_of
+from ..replicated.life_cycle import QueueStore
+from .apply import is_blocked
+from .commands import MoveOn, Step
+from .state import MoveRecord
 
 #: Maximum number of messages that one log entry moves. Moving one takes 20 us, or 100 us in a FIFO message group.
 COUNT_MAX = 250

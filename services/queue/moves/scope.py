@@ -6,7 +6,7 @@ move would not be enough, because a newer message can get ahead of an older one.
 
 from msgspec import Struct
 
-from mufakat_server.services.queue.replicated.messages import READY, Message
+from ..replicated.messages import READY, Message
 
 
 class MoveScope(Struct):

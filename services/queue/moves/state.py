@@ -10,8 +10,9 @@ from typing import Any, Literal
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.queue.moves.commands import Move
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+from .commands import Move
 
 #: Limits for remembered moves (1 KB each), per queue and in total. The oldest finished move is evicted first.
 MOVES_PER_QUEUE_MAX = 10

@@ -10,11 +10,12 @@ from itertools import groupby
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Capacity
-from mufakat_server.services.queue.replicated.commands import More, NewFields
-from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.messages import Details, new_message
-from mufakat_server.services.queue.replicated.store import QueueStore
+
+from .capacity import Capacity
+from .commands import More, NewFields
+from .life_cycle import QueueStore
+from .limits import MESSAGE_OVERHEAD_BYTES
+from .messages import Details, new_message
 
 Answer = dict[str, Any]
 

@@ -9,8 +9,11 @@ from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Any
 
-from mufakat_server.services.queue.replicated.dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
-from mufakat_server.services.queue.replicated.limits import (
+from mufakat_server.services.base.replicated.limits import Limits
+
+from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
+from .life_cycle import QueueStore
+from .limits import (
     HASHED_IDS_SINCE,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
@@ -19,9 +22,7 @@ from mufakat_server.services.queue.replicated.limits import (
     SQS_IN_FLIGHT_DEFAULT,
     TEXT_IDS_BYTES_MAX,
 )
-from mufakat_server.services.queue.replicated.state import Labels, Queue, labels_bytes
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.replicated.limits import Limits
+from .state import Labels, Queue, labels_bytes
 
 
 class Capacity:

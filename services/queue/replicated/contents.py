@@ -15,17 +15,17 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.moves.state import Moves
-from mufakat_server.services.queue.replicated.commands import NewFields
-from mufakat_server.services.queue.replicated.deadlines import DeadlineCalendar
-from mufakat_server.services.queue.replicated.limits import (
-    DUE_PER_ENTRY_MAX,
-    HASHED_IDS_SINCE,
-    MESSAGE_OVERHEAD_BYTES,
-)
-from mufakat_server.services.queue.replicated.messages import (
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from ..moves.state import Moves
+from ..schedules.state import Schedules
+from ..sweeps.state import Sweeps
+from .commands import NewFields
+from .deadlines import DeadlineCalendar
+from .limits import DUE_PER_ENTRY_MAX, HASHED_IDS_SINCE, MESSAGE_OVERHEAD_BYTES
+from .messages import (
     DATED_MS,
     DEAD,
     ENDLESS_MS,
@@ -38,10 +38,7 @@ from mufakat_server.services.queue.replicated.messages import (
     MessageTable,
     new_message,
 )
-from mufakat_server.services.queue.replicated.state import Queue, QueueSettings, labels_bytes
-from mufakat_server.services.queue.schedules.state import Schedules
-from mufakat_server.services.queue.sweeps.state import Sweeps
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from .state import Queue, QueueSettings, labels_bytes
 
 #: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
 REQUEUE_SINCE = 8

@@ -10,7 +10,7 @@ The calendar is not in snapshots. It is rebuilt from the messages when a snapsho
 
 from typing import Generic, TypeVar
 
-from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.common.structures.sorted_set import SortedSet
 
 #: A bucket spans 1,024 ms.
 BUCKET_BITS = 10

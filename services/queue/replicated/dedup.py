@@ -14,10 +14,11 @@ then reserved until all holders are done.
 from collections.abc import Sequence
 from itertools import islice
 
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.queue.replicated.dedup_windows import DedupWindow
-from mufakat_server.services.queue.replicated.limits import DEDUP_HOLDERS_CHECKED_MAX
-from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+from .dedup_windows import DedupWindow
+from .limits import DEDUP_HOLDERS_CHECKED_MAX
+from .sharded_table import ShardedTable
 
 
 class DedupIds:

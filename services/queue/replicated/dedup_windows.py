@@ -6,11 +6,12 @@ snapshots contain the text. After an upgrade, those ids stay until their window 
 
 from typing import Any
 
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.queue.replicated.limits import DEDUP_ID_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
-from mufakat_server.services.replicated.compact_table import CompactTable
-from mufakat_server.services.replicated.limits import text_bytes
+from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.services.base.replicated.compact_table import CompactTable
+from mufakat_server.services.base.replicated.limits import text_bytes
+
+from .limits import DEDUP_ID_OVERHEAD_BYTES
+from .sharded_table import ShardedTable
 
 #: The value of a hashed id is the id of its message, as a big-endian integer of this size.
 MESSAGE_ID_BYTES = 8

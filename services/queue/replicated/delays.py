@@ -10,11 +10,12 @@ from itertools import islice, takewhile
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Capacity
-from mufakat_server.services.queue.replicated.commands import ChangeDelay, NewFields, ReachDate
-from mufakat_server.services.queue.replicated.limits import DUE_ALONE_MAX
-from mufakat_server.services.queue.replicated.messages import DATED_MS, DELAYED
-from mufakat_server.services.queue.replicated.store import QueueStore
+
+from .capacity import Capacity
+from .commands import ChangeDelay, NewFields, ReachDate
+from .life_cycle import QueueStore
+from .limits import DUE_ALONE_MAX
+from .messages import DATED_MS, DELAYED
 
 Answer = dict[str, Any]
 

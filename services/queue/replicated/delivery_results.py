@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.replicated.messages import SUSPECT_UNANSWERED, Message
+from . import commands
+from .messages import SUSPECT_UNANSWERED, Message
 
 Answer = dict[str, Any]
 

@@ -14,13 +14,14 @@ from collections import deque
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Capacity, too_many_in_flight
-from mufakat_server.services.queue.replicated.commands import Dequeue, Pop, Receive
-from mufakat_server.services.queue.replicated.delivery_results import nothing_for, with_content
-from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
-from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, READY, Consumer, Message
-from mufakat_server.services.queue.replicated.state import Queue
-from mufakat_server.services.queue.replicated.store import QueueStore
+
+from .capacity import Capacity, too_many_in_flight
+from .commands import Dequeue, Pop, Receive
+from .delivery_results import nothing_for, with_content
+from .life_cycle import QueueStore
+from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
+from .messages import IN_FLIGHT, READY, Consumer, Message
+from .state import Queue
 
 Answer = dict[str, Any]
 

@@ -11,7 +11,7 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from mufakat_server.common.large_dict import NumberDict
+from mufakat_server.common.structures.large_dict import NumberDict
 
 CHUNK_IDS = 1024
 

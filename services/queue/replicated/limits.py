@@ -1,11 +1,11 @@
 """The limits and defaults of the queue service.
 
 All nodes of the Raft group must enforce the same limits, or they would apply the same entry differently. So a limit
-is either replicated or constant. `LIMITS` are replicated (see `services.replicated.limits`), and so are the
+is either replicated or constant. `LIMITS` are replicated (see `services.base.replicated.limits`), and so are the
 per-queue settings of `/queue/config`.
 """
 
-from mufakat_server.services.replicated.limits import Limit
+from mufakat_server.services.base.replicated.limits import Limit
 
 # Limits of the Raft group
 

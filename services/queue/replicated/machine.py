@@ -17,13 +17,19 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.moves import apply as move_handlers
-from mufakat_server.services.queue.replicated import aging, commands, delays, snapshots, sweeps
-from mufakat_server.services.queue.replicated.arrivals import PLAIN, NewMessages
-from mufakat_server.services.queue.replicated.capacity import Capacity
-from mufakat_server.services.queue.replicated.delivery_results import with_content, without_content
-from mufakat_server.services.queue.replicated.dequeuing import Dequeuer
-from mufakat_server.services.queue.replicated.limits import (
+from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from ..moves import apply as move_handlers
+from ..schedules import apply as schedule_handlers
+from ..sweeps import apply as sweep_handlers
+from . import commands, delays, expiry, snapshots, sweeps
+from .arrivals import PLAIN, NewMessages
+from .capacity import Capacity
+from .delivery_results import with_content, without_content
+from .dequeuing import Dequeuer
+from .life_cycle import QueueStore
+from .limits import (
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
     DUE_PER_ENTRY_MAX,
@@ -33,13 +39,8 @@ from mufakat_server.services.queue.replicated.limits import (
     LIMITS,
     SHARED_DELIVERIES_MAX,
 )
-from mufakat_server.services.queue.replicated.messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
-from mufakat_server.services.queue.replicated.state import merged
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.schedules import apply as schedule_handlers
-from mufakat_server.services.queue.sweeps import apply as sweep_handlers
-from mufakat_server.services.replicated.limits import Limits
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from .messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
+from .state import merged
 
 Answer = dict[str, Any]
 
@@ -103,7 +104,7 @@ class QueueMachine:
         if self.store.changed_groups:
             self.store.activate_groups(context)
         if self.store.changed_queues:
-            aging.update_due_times(self.store)
+            expiry.update_due_times(self.store)
         return answer
 
     def can_batch(self, command: Any) -> bool:
@@ -132,7 +133,7 @@ class QueueMachine:
             if not self._dequeuer.renew(context, command, kept, current):
                 return None
             self.store.activate_groups(context)
-            aging.update_due_times(self.store)
+            expiry.update_due_times(self.store)
         return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
@@ -150,19 +151,19 @@ class QueueMachine:
                 store.on_due(context, message_id)
                 left -= 1
         if store.queues_due:
-            left -= aging.advance(store, left)
+            left -= expiry.advance(store, left)
         if store.dead_bytes:
-            left -= aging.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
+            left -= expiry.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
         if left < due_max:
             context.spend(due_max - left)
         if store.changed_groups:
             store.activate_groups(context)
         if store.changed_queues:
-            aging.update_due_times(store)
+            expiry.update_due_times(store)
         if store.garbage:
             del store.garbage[-GARBAGE_PER_ENTRY:]
         if now_ms >= store.forget_at_ms:
-            aging.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
+            expiry.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
 
     def next_due_ms(self) -> int | None:
         """Returns the cluster time at which `advance` next has work. The result can be up to one second early."""
@@ -198,7 +199,7 @@ class QueueMachine:
     def take_over(self, store: QueueStore) -> None:
         """Adopts a store from a snapshot or from another state machine."""
         store.changed_queues = dict.fromkeys(store.queues.values())
-        aging.update_due_times(store)
+        expiry.update_due_times(store)
         self._use(store)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:

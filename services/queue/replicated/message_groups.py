@@ -17,10 +17,11 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from mufakat_server.common.large_dict import NumberDict
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY, Message
-from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
+from mufakat_server.common.structures.large_dict import NumberDict
+from mufakat_server.common.structures.sorted_set import SortedSet
+
+from .messages import DELAYED, IN_FLIGHT, READY, Message
+from .sharded_table import ShardedTable
 
 #: Maximum number of waiting positions in a tuple. Each change copies the tuple, so larger groups use a sorted set.
 TUPLE_MAX = 64

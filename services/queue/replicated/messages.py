@@ -19,14 +19,15 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.services.queue.replicated.limits import (
+from mufakat_server.services.base.replicated.limits import text_bytes
+
+from .limits import (
     CONSUMERS_MAX,
     DEDUP_ID_OVERHEAD_BYTES,
     DETAILS_OVERHEAD_BYTES,
     GROUP_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
 )
-from mufakat_server.services.replicated.limits import text_bytes
 
 #: A segment holds 1,024 consecutive ids. Copying it takes about 10 us.
 SEGMENT_BITS = 10

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX
-from mufakat_server.services.queue.replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
-from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, iter_sorted
-from mufakat_server.services.queue.replicated.store import QueueStore
+from .life_cycle import QueueStore
+from .limits import DELIVERY_BYTES_MAX
+from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
+from .state import Queue, QueueCounters, QueueSettings, iter_sorted
 
 #: Maximum number of ids that one peek scans. This includes leftover ids of messages that were already removed.
 SCANNED_MAX = 10_000

@@ -13,11 +13,11 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.services.queue.replicated.fifo import Fifo
-from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.messages import NOT_ARRIVED, READY, Details, Failure, Message
-from mufakat_server.services.queue.replicated.state import Queue
-from mufakat_server.services.queue.replicated.store import QueueStore
+from .fifo import Fifo
+from .life_cycle import QueueStore
+from .limits import MESSAGE_OVERHEAD_BYTES
+from .messages import NOT_ARRIVED, READY, Details, Failure, Message
+from .state import Queue
 
 #: A snapshot stores a message as a list, its *row*: the id, then these fields. The last two may be missing.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)

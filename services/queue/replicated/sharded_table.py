@@ -2,7 +2,7 @@
 
 from typing import Generic, TypeVar
 
-from mufakat_server.common.large_dict import TextDict
+from mufakat_server.common.structures.large_dict import TextDict
 
 #: Maximum number of entries in a single dict.
 SMALL_MAX = 4096

@@ -28,13 +28,13 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.services.queue.moves.scope import MoveScope
-from mufakat_server.services.queue.replicated.fifo import FrozenFifo
-from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS
-from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message, MessageTable
-from mufakat_server.services.queue.replicated.restoring import Restorer
-from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
-from mufakat_server.services.queue.replicated.store import QueueStore
+from ..moves.scope import MoveScope
+from .fifo import FrozenFifo
+from .life_cycle import QueueStore
+from .limits import FORGET_EVERY_MS
+from .messages import NO_DETAILS, Details, Message, MessageTable
+from .restoring import Restorer
+from .state import Queue, QueueCounters, QueueSettings
 
 #: Maximum number of messages and payload bytes per record, so that building a record takes less than a millisecond.
 MESSAGES_PER_RECORD = 256

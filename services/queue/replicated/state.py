@@ -15,11 +15,13 @@ from heapq import heappop, heappush
 
 import msgspec
 
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.queue.moves.scope import MoveScope
-from mufakat_server.services.queue.replicated.dedup import DedupIds
-from mufakat_server.services.queue.replicated.fifo import Fifo
-from mufakat_server.services.queue.replicated.limits import (
+from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.services.base.replicated.limits import text_bytes
+
+from ..moves.scope import MoveScope
+from .dedup import DedupIds
+from .fifo import Fifo
+from .limits import (
     BYTES_DEFAULT,
     DEAD_BYTES_MAX_DEFAULT,
     DEAD_MAX_DEFAULT,
@@ -33,9 +35,8 @@ from mufakat_server.services.queue.replicated.limits import (
     RETRY_MS_MAX_DEFAULT,
     VISIBILITY_MS_DEFAULT,
 )
-from mufakat_server.services.queue.replicated.message_groups import MessageGroups
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
-from mufakat_server.services.replicated.limits import text_bytes
+from .message_groups import MessageGroups
+from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 
 #: Maximum number of times that `pause_ms` multiplies the retry delay by `retry_factor`.
 GROWTHS_MAX = 1_000

@@ -12,17 +12,14 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.commands import Delete, Purge, Redrive
-from mufakat_server.services.queue.replicated.contents import AGES_SINCE
-from mufakat_server.services.queue.replicated.limits import (
-    SCANNED_PER_ENTRY_MAX,
-    SWEEP_PER_ENTRY_MAX,
-    SWEPT_PER_ENTRY_MAX,
-)
-from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
-from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+
+from .commands import Delete, Purge, Redrive
+from .contents import AGES_SINCE
+from .life_cycle import QueueStore
+from .limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
+from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from .state import Queue, QueueCounters, QueueSettings
 
 Answer = dict[str, Any]
 

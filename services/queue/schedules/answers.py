@@ -3,9 +3,10 @@
 from msgspec import Raw, Struct
 
 from mufakat_server.common.clock import Moment
-from mufakat_server.services.api.answers import Answer
-from mufakat_server.services.queue.schedules.commands import Missed
-from mufakat_server.services.queue.schedules.state import Outcome
+from mufakat_server.services.base.api.answers import Answer
+
+from .commands import Missed
+from .state import Outcome
 
 
 class Scheduled(Answer, kw_only=True):

@@ -11,12 +11,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.arrivals import details_of, first_with
-from mufakat_server.services.queue.replicated.capacity import Capacity, quota
-from mufakat_server.services.queue.replicated.messages import new_message
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
-from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
+
+from ..replicated.arrivals import details_of, first_with
+from ..replicated.capacity import Capacity, quota
+from ..replicated.life_cycle import QueueStore
+from ..replicated.messages import new_message
+from .commands import Fire, Firing, Schedule, Unschedule
+from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
 
 Answer = dict[str, Any]
 

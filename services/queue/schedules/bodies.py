@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
-from mufakat_server.services.queue.bodies import Delay, MessageGroup, Priority, Ttl, milliseconds, plain_payload
-from mufakat_server.services.queue.replicated.limits import DELAY_MS_MAX
-from mufakat_server.services.queue.schedules.commands import Missed, Schedule
-from mufakat_server.services.queue.schedules.due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
+
+from ..bodies import Delay, MessageGroup, Priority, Ttl, milliseconds, plain_payload
+from ..replicated.limits import DELAY_MS_MAX
+from .commands import Missed, Schedule
+from .due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
 
 PAGE_MAX = 100
 EVERY_S_MIN = 1

@@ -17,7 +17,8 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim, CronSimError
 
 from mufakat_server.common.clock import Moment
-from mufakat_server.services.queue.schedules.commands import Schedule
+
+from .commands import Schedule
 
 CRON_MAX = 256
 #: As in cron, there is no field for seconds.

@@ -4,18 +4,19 @@ from msgspec import Raw
 
 from mufakat_server.common.clock import Moment
 from mufakat_server.common.names import check_name
-from mufakat_server.common.tokens import narrowed
-from mufakat_server.services.api.answers import NotKept, done_of
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import LATER, READ, WRITE
-from mufakat_server.services.api.operation import get, post
-from mufakat_server.services.queue.operations import queue as queue
-from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX
-from mufakat_server.services.queue.schedules import bodies
-from mufakat_server.services.queue.schedules.answers import Schedule, Scheduled, Schedules, Unscheduled
-from mufakat_server.services.queue.schedules.commands import Unschedule
-from mufakat_server.services.queue.schedules.due_times import BadZone, moment_of
-from mufakat_server.services.queue.schedules.state import Scheduled as ScheduleState
+from mufakat_server.common.settings.tokens import narrowed
+from mufakat_server.services.base.api.answers import NotKept, done_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.operation import get, post
+
+from ..operations import queue as queue
+from ..replicated.limits import DELIVERY_BYTES_MAX
+from . import bodies
+from .answers import Schedule, Scheduled, Schedules, Unscheduled
+from .commands import Unschedule
+from .due_times import BadZone, moment_of
+from .state import Scheduled as ScheduleState
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 

@@ -13,17 +13,18 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice, takewhile
 
-from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.yielding import in_slices
-from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.schedules.commands import Fire, Firing
-from mufakat_server.services.queue.schedules.due_times import BadTimes, DueTimes, SharedTimes
-from mufakat_server.services.queue.schedules.state import Scheduled
-from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.raft.snapshots.yielding import in_slices
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import propose
+
+from ..local.consuming import store_of
+from .commands import Fire, Firing
+from .due_times import BadTimes, DueTimes, SharedTimes
+from .state import Scheduled
 
 #: A due time that is older than this counts as missed. Elections and most restarts take only seconds.
 MISSED_AFTER_MS = 60_000

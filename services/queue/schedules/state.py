@@ -10,9 +10,10 @@ from typing import Any, Literal
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from mufakat_server.common.sorted_set import SortedSet
-from mufakat_server.services.queue.schedules.commands import Schedule
-from mufakat_server.services.replicated.limits import text_bytes
+from mufakat_server.common.structures.sorted_set import SortedSet
+from mufakat_server.services.base.replicated.limits import text_bytes
+
+from .commands import Schedule
 
 #: Limits for the number and the total size of the schedules.
 SCHEDULES_MAX = 100_000

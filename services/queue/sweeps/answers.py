@@ -4,8 +4,9 @@ from typing import Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
-from mufakat_server.services.api.answers import Answer, NotDone
-from mufakat_server.services.queue.sweeps.state import Limit
+from mufakat_server.services.base.api.answers import Answer, NotDone
+
+from .state import Limit
 
 
 class Swept(Answer, kw_only=True):

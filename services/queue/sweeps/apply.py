@@ -6,21 +6,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated import delays, sweeps
-from mufakat_server.services.queue.replicated.capacity import Capacity, quota
-from mufakat_server.services.queue.replicated.commands import ChangeDelay, Delete, Purge, Redrive
-from mufakat_server.services.queue.replicated.messages import DEAD
-from mufakat_server.services.queue.replicated.state import Queue
-from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.sweeps.commands import (
-    COUNTED,
-    ContinueSweep,
-    StartSweep,
-    SweepStep,
-    step_after,
-    step_of,
-)
-from mufakat_server.services.queue.sweeps.state import SWEEPS_MAX, SweepRecord
+
+from ..replicated import delays, sweeps
+from ..replicated.capacity import Capacity, quota
+from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
+from ..replicated.life_cycle import QueueStore
+from ..replicated.messages import DEAD
+from ..replicated.state import Queue
+from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
+from .state import SWEEPS_MAX, SweepRecord
 
 Answer = dict[str, Any]
 

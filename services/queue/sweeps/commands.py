@@ -5,7 +5,7 @@ from typing import Any, ClassVar
 from msgspec import Struct, convert
 from msgspec.structs import replace
 
-from mufakat_server.services.queue.replicated.commands import ChangeDelay, Delete, Purge, Redrive
+from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 
 #: One step of a sweep.
 SweepStep = Purge | Delete | Redrive | ChangeDelay

@@ -5,19 +5,20 @@ from itertools import islice
 
 from msgspec import UNSET
 
-from mufakat_server.common.logs import get_logger
-from mufakat_server.services.api.answers import NotKept, done_of, to_answer
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import READ, WRITE
-from mufakat_server.services.api.operation import get, post
-from mufakat_server.services.queue import bodies
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.moves.operations import queue as queue
-from mufakat_server.services.queue.operations import check_queue_name
-from mufakat_server.services.queue.replicated import commands
-from mufakat_server.services.queue.sweeps.answers import Deleted, InFlight, Moved, Purged, Sweep, SweepList
-from mufakat_server.services.queue.sweeps.runner import run_sweep
-from mufakat_server.services.queue.sweeps.state import SweepRecord
+from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.services.base.api.answers import NotKept, done_of, to_answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import READ, WRITE
+from mufakat_server.services.base.api.operation import get, post
+
+from .. import bodies
+from ..local.consuming import store_of
+from ..moves.operations import queue as queue
+from ..operations import check_queue_name
+from ..replicated import commands
+from .answers import Deleted, InFlight, Moved, Purged, Sweep, SweepList
+from .runner import run_sweep
+from .state import SweepRecord
 
 #: Maximum number of sweeps or schedules in a response.
 LISTED_MAX = 100

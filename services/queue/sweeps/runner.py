@@ -16,11 +16,12 @@ from msgspec.structs import astuple
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.call import Call
-from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.sweeps.commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after
-from mufakat_server.services.replicated.envelope import propose
-from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.machine import machine_of
+
+from ..local.consuming import store_of
+from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after
 
 #: How long a request retries one step, which covers an election, and the pause between the attempts.
 RETRY_S_MAX = 10.0

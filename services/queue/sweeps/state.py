@@ -6,7 +6,7 @@ from typing import Any, Literal
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from mufakat_server.services.queue.sweeps.commands import SweepStep, step_of
+from .commands import SweepStep, step_of
 
 #: Maximum number of running sweeps, and of remembered ended sweeps.
 SWEEPS_MAX = 10_000

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from mufakat_server.services.launcher.topology import TOPOLOGIES, Topology
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES, Topology
 from tests.cluster.load import Clients
 from tests.cluster.tools import COMMAND, free_port_offset
 

@@ -21,9 +21,9 @@ from pathlib import Path
 
 import mufakat
 from bench.program import interrupt_on_signals
-from mufakat_server.common.runtime import Background
-from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.launcher.waiting import wait_ready
+from mufakat_server.common.system.runtime import Background
+from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
+from mufakat_server.services.tools.launcher.topology import Node
 from tests.chaos.upgrade import programs
 from tests.chaos.upgrade.checker import DEAD, UNDONE, Checker
 from tests.chaos.upgrade.jobs import JOURNAL_VARIABLE

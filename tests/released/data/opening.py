@@ -10,11 +10,11 @@ from typing import Any
 
 import aiohttp
 
+from mufakat_server.services.compat.detection import mark_version0_logs
 from mufakat_server.services.simulation.world import World, captured_logs
-from mufakat_server.services.version0.detection import mark_version0_logs
 from tests.released.data.redis_data import replies
 from tests.released.data.store import STATE
-from tests.services.redis.tools import RedisClient
+from tests.services.protocols.redis.tools import RedisClient
 
 ROOT = Path(__file__).parent
 REDIS_PORT = 6379

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from hashlib import sha1
 from typing import Any
 
-from tests.services.redis.tools import RedisClient, Refused
+from tests.services.protocols.redis.tools import RedisClient, Refused
 
 SCRIPT = "return{redis.call('hget',KEYS[1],ARGV[1]),tostring(4/2)}"
 #: A collection of this size has many leaves, and needs several rows of a snapshot.

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.released.data.redis_data import READS, WRITES, replies
-from tests.services.redis.tools import RedisClient
+from tests.services.protocols.redis.tools import RedisClient
 
 NODES = ("n1", "n2", "n3")
 GROUPS = ("lock", "queue", "cache")

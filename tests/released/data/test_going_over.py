@@ -11,10 +11,10 @@ import aiohttp
 import pytest
 
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.services.offline.restore import load_backup
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World
+from mufakat_server.services.tools.offline.restore import load_backup
 from tests.released.data.opening import ROOT, asked, opened, running, unpacked, versions
 
 pytestmark = pytest.mark.long

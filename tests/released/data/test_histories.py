@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.machine import ReplicatedMachine
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.released.data.histories import Judged, read
 
 ROOT = Path(__file__).parent

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.storage.reading import read_directory
-from mufakat_server.services.offline.disks import load_disk
-from mufakat_server.services.offline.restore import load_backup, write_group
-from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World, open_world
+from mufakat_server.services.tools.offline.disks import load_disk
+from mufakat_server.services.tools.offline.restore import load_backup, write_group
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
 from tests.released.data.store import GROUPS, NODES, picture
 

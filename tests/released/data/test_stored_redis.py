@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World, open_world
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
 

@@ -9,10 +9,10 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from mufakat_cli import COMMANDS
+from mufakat_cli import MODULES
 from tests.released.programs.shell import MUFAKAT
 
-IMPORTED = ["aiohttp", "mufakat_server.services.cli.main", *(f"mufakat_cli.{name}" for name in COMMANDS)]
+IMPORTED = ["aiohttp", "mufakat_server.services.cli.main", *MODULES.values()]
 SECONDS_MAX = 120
 
 

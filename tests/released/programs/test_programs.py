@@ -15,8 +15,8 @@ from click.testing import CliRunner
 
 from mufakat.testing import simulated_cluster
 from mufakat_cli.commands import AllCommands, installed_server
-from mufakat_server.services.http.openapi.document import document
 from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.protocols.http.openapi.document import document
 from tests.cluster.tools import free_port_offset
 from tests.released.programs import lists
 from tests.released.programs.corrected import CORRECTED, UNUSED

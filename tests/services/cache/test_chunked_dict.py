@@ -4,12 +4,17 @@ import random
 
 import pytest
 
-from mufakat_server.services.cache.replicated import chunked_dict as long_order
-from mufakat_server.services.cache.replicated import recency
-from mufakat_server.services.cache.replicated.chunked_dict import ChunkedDict, add_key, discard_key, pop_last_key
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.recency import RecentLines
+from mufakat_server.services.cache.replicated.tables import chunked_dict as long_order
+from mufakat_server.services.cache.replicated.tables import recency
+from mufakat_server.services.cache.replicated.tables.chunked_dict import (
+    ChunkedDict,
+    add_key,
+    discard_key,
+    pop_last_key,
+)
+from mufakat_server.services.cache.replicated.tables.recency import RecentLines
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.cache.local import coherence
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import Delete, Put

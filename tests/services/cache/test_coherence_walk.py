@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.core.lease_records import Leases
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.local.coherence import Coherence

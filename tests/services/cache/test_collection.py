@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.cache.replicated import collection, leaves
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.redis.drafts import MERGED_MAX, Draft
+from mufakat_server.services.protocols.redis.staging.drafts import MERGED_MAX, Draft
 
 
 @pytest.fixture(autouse=True)

@@ -2,12 +2,12 @@
 
 
 from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, Change, Commit, Incr, Put
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
-from mufakat_server.services.replicated.limits import SetLimits
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.cache.replicated.tables.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
 from tests.helpers import count_instructions
 from tests.services.cache.tools import Log, copy, observable
 from tests.services.log import Log as GroupLog

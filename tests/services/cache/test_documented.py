@@ -7,9 +7,10 @@ import pytest
 
 from mufakat_server.services.cache import bodies, watching
 from mufakat_server.services.cache.local import changes
-from mufakat_server.services.cache.replicated import commands, tags
+from mufakat_server.services.cache.replicated import commands
 from mufakat_server.services.cache.replicated.directory import TRANSITIONS, Event, State
-from mufakat_server.services.http import events
+from mufakat_server.services.cache.replicated.tables import tags
+from mufakat_server.services.protocols.http import events
 
 DOCS = Path(__file__).parents[3] / "docs"
 TEXT = (DOCS / "http-api.md").read_text().partition("\n## Cache\n")[2]

@@ -7,7 +7,7 @@ from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.policies import PINNED
-from mufakat_server.services.cache.replicated.recency import RecentLines
+from mufakat_server.services.cache.replicated.tables.recency import RecentLines
 
 
 def hash_with(deadline_ms, kind=TIMED_HASH):

@@ -2,8 +2,8 @@
 
 from itertools import permutations
 
-from mufakat_server.services.cache.replicated import fill_leases
 from mufakat_server.services.cache.replicated.commands import Fill, Invalidate, Put, ReturnLeases
+from mufakat_server.services.cache.replicated.tables import fill_leases
 from tests.services.cache.tools import Log
 
 

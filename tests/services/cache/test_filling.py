@@ -3,13 +3,13 @@
 import asyncio
 from typing import Any
 
-from mufakat_server.common.config import load_settings
-from mufakat_server.common.tokens import Tokens
+from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.raft.errors import NoLeader
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.cache.local import filling
 from mufakat_server.services.cache.replicated.commands import Fill
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.limits import SetLimits
 from tests.helpers import eventually
 from tests.services.cache.tools import MISS, coordinator
 from tests.services.cluster import Cluster

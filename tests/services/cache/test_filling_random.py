@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.common.runtime import Background
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.wire import unpack
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.raft.state_machine import FIRST_VERSION
+from mufakat_server.services.base.replicated import cancellations
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache.local import filling
 from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
-from mufakat_server.services.replicated import cancellations
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Replica, SharedLog

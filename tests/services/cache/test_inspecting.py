@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
+from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache import inspecting
-from mufakat_server.services.node.slow_commands import SlowCommands
 from tests.services.cache.tools import NODES
 from tests.services.cluster import serving_cluster
-from tests.services.redis.tools import redis_cluster
+from tests.services.protocols.redis.tools import redis_cluster
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, FillMany, Invalidate, Put, PutMany

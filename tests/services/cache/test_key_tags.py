@@ -3,9 +3,9 @@
 import pytest
 
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Delete, Fill, Incr, Put, PutMany
-from mufakat_server.services.cache.replicated.fill_leases import INVALIDATED_MAX
-from mufakat_server.services.cache.replicated.key_tags import KEY_TAGS_SINCE, key_tag
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, SWEPT_PER_ENTRY_MAX
+from mufakat_server.services.cache.replicated.tables.fill_leases import INVALIDATED_MAX
+from mufakat_server.services.cache.replicated.tables.key_tags import KEY_TAGS_SINCE, key_tag
 from tests.services.cache.tools import Log, lines_of, observable
 
 TAGS = (key_tag("7"),)

@@ -8,11 +8,11 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
-from mufakat_server.common.web import has_hung_up
+from mufakat_server.common.net.json_bodies import has_hung_up
 from mufakat_server.raft.errors import NoLeader, Stopping
+from mufakat_server.services.base.replicated import cancellations
 from mufakat_server.services.cache.replicated.commands import Fill
-from mufakat_server.services.http import routes
-from mufakat_server.services.replicated import cancellations
+from mufakat_server.services.protocols.http import routes
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.helpers import eventually
 from tests.services.cache.tools import coordinator

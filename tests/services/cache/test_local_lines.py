@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from mufakat_server.common.config import Settings, SettingsError
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.common.parsers import CACHE_POLICIES
+from mufakat_server.common.settings.config import Settings, SettingsError
+from mufakat_server.common.settings.parsers import CACHE_POLICIES
+from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import operations as routes
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine, LocalLines, make_local_lines
 from mufakat_server.services.cache.replicated.commands import Fill, Put
-from mufakat_server.services.node.context import NodeContext
 from tests.services.cluster import Replica, SharedLog
 
 

@@ -3,6 +3,8 @@
 from pathlib import Path
 
 from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache.replicated.commands import (
     BOOKKEEPING,
     KEEP_VALUE,
@@ -17,8 +19,6 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.policies import CLAIMED, EXPIRING, LOCK, PERMANENT, PINNED, PLAIN
 from mufakat_server.services.cache.replicated.uploads import in_pieces
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.log import Log
 
 STORED = Path(__file__).with_name("log_version_9.msgpack")

@@ -2,12 +2,12 @@
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 from mufakat_server.services.cache.replicated.commands import Delete, Incr, Put, PutMany
 from mufakat_server.services.cache.replicated.directory import Directories, Event, IllegalTransition, next_state
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
-from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 from tests.services.cache.tools import Log, observable
 
 

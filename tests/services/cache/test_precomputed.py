@@ -2,9 +2,9 @@
 
 import pytest
 
+from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, MOVED, Commit, Put, decode
 from mufakat_server.services.cache.replicated.precomputed import Precomputed
-from mufakat_server.services.replicated.envelope import encode_command
 from tests.services.cache.tools import Log, observable
 
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from mufakat_server.services.api import search
+from mufakat_server.services.base.api import search
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache import reading
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit
-from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.cache.replicated.tables.tags import TAGS_PER_LINE_MAX
 from tests.services.cache.tools import MISS, NODES
 
 

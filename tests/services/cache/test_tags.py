@@ -2,10 +2,10 @@
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.commands import Delete, Invalidate, Put
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
-from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.cache.tools import MISS, NODES, Log
 
 

@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 from aiohttp import ClientResponse
 
-from mufakat_server.common.metric_families import Counter
+from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFailed
 from mufakat_server.services.cache import watching
 from mufakat_server.services.cache.local import changes
 from mufakat_server.services.cache.local.changes import LAST_NUMBER, Changes, Gap
 from mufakat_server.services.cache.replicated.commands import Fill
-from mufakat_server.services.http import events
+from mufakat_server.services.protocols.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.cluster import Cluster, Replica, SharedLog
 from tests.services.over_stream import Over, over_http

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat_server.raft import flow_control
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.raft.flow_control import QUOTA
+from mufakat_server.raft.requests import flow_control
+from mufakat_server.raft.requests.flow_control import QUOTA
 from mufakat_server.services.cache.writing import BATCH_BYTES_MAX, WriteBatcher
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream

@@ -7,8 +7,8 @@ from itertools import count, product
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.lock.driver import LockLog, in_line
 
 

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.common.runtime import Background
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.state_machine import VERSION_0
+from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.replicated import cancellations
+from mufakat_server.services.base.replicated.cancellations import Cancellations
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.local import absent_nodes
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
-from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated import cancellations
-from mufakat_server.services.replicated.cancellations import Cancellations
-from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.helpers import eventually
 from tests.services.cluster import Replica, SharedLog
 from tests.services.lock.driver import in_line

@@ -10,16 +10,16 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from mufakat_server.common.runtime import Background
+from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.calls import FakeCall
 from tests.services.tiers import seeds
 

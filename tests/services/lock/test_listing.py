@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.api import search
+from mufakat_server.services.base.api import search
 from mufakat_server.services.lock import listing
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.commands import Acquire

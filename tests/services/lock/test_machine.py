@@ -7,13 +7,13 @@ import pytest
 
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.lock.replicated import machine as machine_module
 from mufakat_server.services.lock.replicated import wait_lists
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.lock.driver import copied
 
 NOT_HELD = {"ok": False, "reason": "not_held"}

@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated import graph
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.lock.driver import LockLog, copied, everything
 from tests.services.lock.test_machine_random import Comparison
 from tests.services.tiers import seeds

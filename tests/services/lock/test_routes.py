@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.replicated.limits import SetLimits
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
 from tests.services.lock.driver import in_line
 from tests.services.tiers import STREAM_AT_NIGHT

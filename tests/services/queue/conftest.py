@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import queues
 

@@ -3,9 +3,9 @@
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.replicated.versions import KNOWN
 from tests.services.log import MachineLog
 
 

@@ -5,15 +5,15 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from mufakat_server.common.config import Settings
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.services.node.context import NodeContext
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.operations import attach
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.web_app import application
+from mufakat_server.services.server.web_app import application
 from tests.helpers import serving
 from tests.services.cluster import Replica, SharedLog
 from tests.services.over_stream import Over, over_http

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mufakat_server.services.protocols.sqs.attributes import new_queue
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import (
     Configure,
@@ -13,7 +14,6 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from mufakat_server.services.sqs.attributes import new_queue
 
 DAY = 86_400_000
 DELAYED = {

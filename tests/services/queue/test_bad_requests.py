@@ -1,4 +1,5 @@
-"""Tests the queue requests that a node rejects. `tests/services/openapi` covers the schema constraints."""
+"""Tests the queue requests that a node rejects. `tests/services/protocols/http/openapi` covers the schema
+constraints."""
 
 import pytest
 

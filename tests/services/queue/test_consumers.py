@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.queue.replicated import messages
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
-from mufakat_server.services.replicated.envelope import encode_command
 from tests.helpers import eventually
 from tests.services.queue.server import Queues
 from tests.services.queue.test_subscriptions import Consumer

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from mufakat_server.common import sorted_set
-from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.common.structures import sorted_set
+from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated import deadlines, fifo
 from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
 from mufakat_server.services.queue.replicated.fifo import CHUNK_IDS, Fifo

@@ -3,13 +3,13 @@
 from pathlib import Path
 
 from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch, Extend, Reject
 from mufakat_server.services.queue.schedules.commands import Schedule
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
-from mufakat_server.services.replicated.envelope import encode_command, fingerprint
-from mufakat_server.services.replicated.limits import SetLimits
-from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.log import Log
 
 STORED = Path(__file__).with_name("log_version_9.msgpack")

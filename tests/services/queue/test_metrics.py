@@ -3,7 +3,7 @@
 
 import pytest
 
-from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.queue.local.metrics import (
     OTHER_QUEUES,
     QUEUE_LABELS_MAX,

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.node.environment import SYSTEM
+from mufakat_server.services.base.node.environment import SYSTEM
 from tests.services.queue.server import Queues
 from tests.services.tiers import STREAM_AT_NIGHT
 

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import OutcomeUnknown
-from mufakat_server.services.api.audit import AuditEntry
+from mufakat_server.services.base.api.audit import AuditEntry
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.answers import Removals
 from mufakat_server.services.queue.local import retention
 from mufakat_server.services.queue.replicated.state import QueueSettings
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.test_moves import put
 
 

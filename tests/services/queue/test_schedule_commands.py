@@ -3,10 +3,10 @@
 
 from msgspec.structs import replace
 
+from mufakat_server.services.base.replicated.versions import since
 from mufakat_server.services.queue.schedules import apply as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
 from mufakat_server.services.queue.schedules.state import Scheduled
-from mufakat_server.services.replicated.versions import since
 from tests.services.queue.driver import Driver
 
 WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from mufakat_server.services.node.environment import SYSTEM
+from mufakat_server.services.base.node.environment import SYSTEM
 from mufakat_server.services.queue.replicated.commands import Configure, Pop
 from mufakat_server.services.queue.schedules import due_times
 from mufakat_server.services.queue.schedules import operations as schedule_operations

@@ -2,6 +2,9 @@
 
 import asyncio
 
+from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.schedules import runner as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
@@ -14,9 +17,6 @@ from mufakat_server.services.queue.schedules.runner import (
     FiringPeriod,
     due_firings,
 )
-from mufakat_server.services.replicated.envelope import propose
-from mufakat_server.services.replicated.machine import machine_of
-from mufakat_server.services.replicated.versions import KNOWN
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.services.queue.driver import Driver

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from aiohttp import ClientWebSocketResponse
 
+from mufakat_server.services.base.replicated.envelope import encode_command
+from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.local import subscribing
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import GiveBack
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.versions import RaiseVersion
-from mufakat_server.services.web_app import STREAMS
+from mufakat_server.services.server.web_app import STREAMS
 from tests.helpers import eventually
 from tests.services.queue.server import Queues, queues
 

@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.replicated import sweeps
 from mufakat_server.services.queue.replicated.commands import Configure, Purge
 from mufakat_server.services.queue.replicated.messages import READY
 from mufakat_server.services.queue.sweeps import apply, operations, runner, state
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.server import Queues
 from tests.services.queue.test_moves import put, ready
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import Stopping
+from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.queue.local.consuming import RECHECK_S, consume
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue
-from mufakat_server.services.replicated.envelope import encode_command, fingerprint
 from tests.helpers import eventually
 from tests.services.calls import FakeCall
 from tests.services.queue.server import Queues, queues

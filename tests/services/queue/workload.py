@@ -5,12 +5,12 @@ from collections.abc import Collection
 
 from msgspec.structs import astuple, replace
 
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.replicated import commands
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
 from mufakat_server.services.queue.replicated.state import SQS_LABEL
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
-from mufakat_server.services.replicated.versions import KNOWN
 from tests.services.queue.driver import Driver
 from tests.services.queue.ledger import Ledger
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.types import Index
-from mufakat_server.raft.proposals import Proposal
+from mufakat_server.raft.requests.proposals import Proposal
 from tests.simulation.core.machine import encode
 
 if TYPE_CHECKING:

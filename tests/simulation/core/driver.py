@@ -62,7 +62,7 @@ class SimDriver(Driver):
     def why_no_leader(self) -> NoLeader:
         return NoLeader("no leader")
 
-    # Snapshots, with the steps of `raft.snapshotter`
+    # Snapshots, with the steps of `raft.snapshots.snapshotter`
 
     def restore(self, meta: SnapshotMeta) -> None:
         self._restoring = meta

@@ -82,7 +82,7 @@ BUGS = (
     ),
     Bug(
         "fill_waits_for_nobody",
-        "raft.proposals:Proposals.on_applied",
+        "raft.requests.proposals:Proposals.on_applied",
         "if self._core.config.lease_ms and",
         "if 'hit' not in result and self._core.config.lease_ms and",
         group="cache",
@@ -90,7 +90,7 @@ BUGS = (
     ),
     Bug(
         "repeat_waits_for_nobody",
-        "raft.proposals:Proposals.on_applied",
+        "raft.requests.proposals:Proposals.on_applied",
         "if self._core.config.lease_ms and",
         "if 'replayed' not in result and self._core.config.lease_ms and",
         group="cache",
@@ -165,7 +165,7 @@ BUGS = (
     ),
     Bug(
         "invalidation_leaves_leases",
-        "services.cache.replicated.fill_leases:FillLeases.on_invalidated",
+        "services.cache.replicated.tables.fill_leases:FillLeases.on_invalidated",
         "if not self.by_key:",
         "if True:",
         group="cache",

@@ -30,7 +30,7 @@ BUGS = (
     ),
     Bug(
         "transfer_of_a_snapshot_ends_untold",
-        "raft.snapshot_transfer:SnapshotSending._report",
+        "raft.snapshots.transfer:SnapshotSending._report",
         "if wanted:",
         "if wanted and delivered:",
         group="lock",
@@ -38,7 +38,7 @@ BUGS = (
     ),
     Bug(
         "restored_machine_is_not_announced",
-        "raft.snapshotter:Snapshotter._restore",
+        "raft.snapshots.snapshotter:Snapshotter._restore",
         "node.on_restored(wanted)",
         "node.core.applied(wanted.index)",
         group="lock",
@@ -110,7 +110,7 @@ BUGS = (
     ),
     Bug(
         "proposals_are_counted_for_ever",
-        "raft.proposals:Proposals._leave",
+        "raft.requests.proposals:Proposals._leave",
         "self.count -= len(proposals)",
         "self.count -= 0",
         group="lock",
@@ -134,7 +134,7 @@ BUGS = (
     ),
     Bug(
         "neighbours_are_answered_alike",
-        "raft.proposals:Proposals._settle",
+        "raft.requests.proposals:Proposals._settle",
         "result[proposal.part]",
         "result[0]",
         group="queue",

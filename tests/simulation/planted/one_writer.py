@@ -5,7 +5,7 @@ from functools import partial
 from tests.simulation.plan import TRANSACTIONS
 from tests.simulation.planted import Bug
 
-_FORWARDER = "services.redis.writes.forwarder:Forwarder."
+_FORWARDER = "services.protocols.redis.writes.forwarder:Forwarder."
 _LARGE = "services.cache.replicated.large_commits:LargeCommitStore."
 _bug = partial(Bug, group=TRANSACTIONS)
 
@@ -40,14 +40,14 @@ BUGS = (
     ),
     _bug(
         "duplicate_frame_is_accepted",
-        "services.redis.writes.link:Downlink.receive",
+        "services.protocols.redis.writes.link:Downlink.receive",
         "frame.number != receipt.next_number",
         "frame.number > receipt.next_number",
         symptom="a command runs twice, because its frame was sent again",
     ),
     _bug(
         "frame_after_a_gap_is_accepted",
-        "services.redis.writes.link:Downlink.receive",
+        "services.protocols.redis.writes.link:Downlink.receive",
         "frame.number != receipt.next_number",
         "frame.number < receipt.next_number",
         symptom="the command in a lost frame never gets a reply",

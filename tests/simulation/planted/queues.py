@@ -3,7 +3,7 @@
 from tests.simulation.planted import Bug
 
 _MACHINE = "services.queue.replicated.machine:QueueMachine"
-_STORE = "services.queue.replicated.store:QueueStore"
+_STORE = "services.queue.replicated.life_cycle:QueueStore"
 _NEW_MESSAGE = "services.queue.replicated.messages:new_message"
 _GROUPS = "services.queue.replicated.message_groups"
 _CONSUMING = "services.queue.local.consuming"
@@ -164,7 +164,7 @@ BUGS = (
     ),
     Bug(
         "key_is_known_at_one_node",
-        "services.api.call:Call.replicate_at",
+        "services.base.api.call:Call.replicate_at",
         "        key = self.idempotency_key\n",
         "        key = f\"{self.idempotency_key} {self.context.node_id}\"\n",
         group="queue",

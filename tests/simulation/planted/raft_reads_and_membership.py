@@ -39,7 +39,7 @@ BUGS = (
     ),
     Bug(
         "read_served_before_it_is_applied",
-        "raft.read_index:ReadIndexClient.serve",
+        "raft.requests.read_index:ReadIndexClient.serve",
         "if index > applied_index:",
         "if False:",
         known=(72,),

@@ -6,7 +6,7 @@ from tests.simulation.planted import Bug
 BUGS = (
     Bug(
         "redis_commit_compares_nothing",
-        "services.redis.writes.batch:Batch.versions",
+        "services.protocols.redis.writes.batch:Batch.versions",
         "if item[1] != CHANGED",
         "if False",
         group="cache",
@@ -14,7 +14,7 @@ BUGS = (
     ),
     Bug(
         "redis_lock_is_taken_from_its_holder",
-        "services.redis.commands.strings:_holds",
+        "services.protocols.redis.commands.strings:_holds",
         '(before is None) == (condition == "NX")',
         'before is not None or condition == "NX"',
         group="cache",
@@ -22,7 +22,7 @@ BUGS = (
     ),
     Bug(
         "redis_merged_splices_remove_too_little",
-        "services.redis.drafts:Draft.edit",
+        "services.protocols.redis.staging.drafts:Draft.edit",
         "last + max(0, stop - end)",
         'last + max(0, stop - end) * (self.value.kind != "list")',
         group="cache",
@@ -30,16 +30,22 @@ BUGS = (
     ),
     Bug(
         "redis_long_run_ignores_conflicts",
-        "services.redis.writes.effects:_Part.fill",
+        "services.protocols.redis.writes.effects:_Part.fill",
         "batch.versions() if staged.changes else ()",
         "()",
         group=TRANSACTIONS,
         symptom="a large commit overwrites a change that arrived after its command had read the key",
-        also=(("services.redis.writes.long_write:LongWrite._reserve", "reservations.names[name] = None", "return"),),
+        also=(
+            (
+                "services.protocols.redis.writes.long_write:LongWrite._reserve",
+                "reservations.names[name] = None",
+                "return",
+            ),
+        ),
     ),
     Bug(
         "redis_subscriber_stays_after_a_snapshot",
-        "services.redis.channels:Channels._disconnect_all",
+        "services.protocols.redis.pubsub.channels:Channels._disconnect_all",
         "self._fail(session, why)",
         "pass",
         group="cache",
@@ -47,7 +53,7 @@ BUGS = (
     ),
     Bug(
         "redis_write_wakes_no_blocked_client",
-        "services.redis.waiters:Waiters._on_transitions",
+        "services.protocols.redis.client_state.waiters:Waiters._on_transitions",
         "each.version_after != each.version_before",
         "each.version_after == each.version_before",
         group="cache",

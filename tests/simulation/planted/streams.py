@@ -2,8 +2,8 @@
 
 from tests.simulation.planted import Bug
 
-_STREAM = "services.http.stream.stream:Stream"
-_OUTBOX = "services.http.stream.outbox:Outbox"
+_STREAM = "services.protocols.http.stream.stream:Stream"
+_OUTBOX = "services.protocols.http.stream.outbox:Outbox"
 
 BUGS = (
     Bug(

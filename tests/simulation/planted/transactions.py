@@ -21,7 +21,7 @@ BUGS = (
     ),
     Bug(
         "message_is_sent_before_its_release",
-        "services.redis.channels:Channels._deliver_due",
+        "services.protocols.redis.pubsub.channels:Channels._deliver_due",
         "self._node.released.index",
         "self._node.applier.applied_index",
         group=TRANSACTIONS,

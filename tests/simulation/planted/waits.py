@@ -4,7 +4,7 @@ from tests.simulation.planted import Bug
 
 _WAITING = "services.lock.local.waiting:LockWaits"
 _MACHINE = "services.lock.replicated.machine:LockMachine"
-_WITHDRAWALS = "services.replicated.cancellations:Cancellations"
+_WITHDRAWALS = "services.base.replicated.cancellations:Cancellations"
 
 _IS_HELD = """\
         if hold is None or self._tables.has_expired(hold):
@@ -14,7 +14,7 @@ _IS_HELD = """\
 BUGS = (
     Bug(
         "answer_of_a_cancelled_wait_is_kept",
-        "services.replicated.idempotency:IdempotencyTable.settle",
+        "services.base.replicated.idempotency:IdempotencyTable.settle",
         "                self.forget(key)\n",
         "                pass\n",
         group="lock",
@@ -190,7 +190,7 @@ BUGS = (
     ),
     Bug(
         "key_is_answered_whatever_is_asked",
-        "services.replicated.machine:ReplicatedMachine._repeat",
+        "services.base.replicated.machine:ReplicatedMachine._repeat",
         "if row.fingerprint != fingerprint:",
         "if False:",
         group="lock",
@@ -198,7 +198,7 @@ BUGS = (
     ),
     Bug(
         "answers_are_lost_with_a_snapshot",
-        "services.replicated.machine:ReplicatedMachine.restore",
+        "services.base.replicated.machine:ReplicatedMachine.restore",
         "idempotency.restore(next(records) for _ in range(count))",
         "[next(records) for _ in range(count)]",
         group="lock",

@@ -46,6 +46,8 @@ def release_name(name: str) -> str:
 
 def product_module(name: str) -> Any:
     """Imports a module of the server from the checkout at the start of the path."""
+    if not Path(sys.path[0], "services", "base").is_dir():
+        name = name.replace("services.base.", "services.")
     return import_module(release_name(name) if is_old_layout() else f"mufakat_server.{name}")
 
 
@@ -54,9 +56,9 @@ class Recorder:
 
     def __init__(self, group: str, name: str, begins: int = 1, seed: int = 0) -> None:
         service = product_module("services.operations.catalogue").SERVICES[group]
-        wrapper = product_module("services.replicated.machine").ReplicatedMachine
+        wrapper = product_module("services.base.replicated.machine").ReplicatedMachine
         self._group = group
-        self._envelope = product_module("services.replicated.envelope")
+        self._envelope = product_module("services.base.replicated.envelope")
         self._context = product_module("raft.state_machine").ApplyContext
         self.machine = wrapper(service.machine) if begins == 1 else service.replicated(begins)
         self.commands: dict[str, Any] = self.machine._commands
@@ -158,7 +160,7 @@ class Recorder:
 
 def record(group: str, seed: int = 0) -> Recording:
     """Records all logs of one group with the release that is on `sys.path`."""
-    known = product_module("services.replicated.versions").KNOWN
+    known = product_module("services.base.replicated.versions").KNOWN
     rising = Recorder(group, "rising", seed=seed)
     for version in range(2, known + 1):
         rising.add_random(EARLIER_ENTRIES)

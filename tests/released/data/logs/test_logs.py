@@ -9,11 +9,11 @@ import pytest
 from msgspec import msgpack
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.envelope import BATCH_OP, encode_command, fingerprint, unpack_command
+from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated.envelope import BATCH_OP, encode_command, fingerprint, unpack_command
-from mufakat_server.services.replicated.limits import SetLimits
-from mufakat_server.services.replicated.machine import ReplicatedMachine
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, read, state_digest, with_tuples
 
 RELEASES = ("a6f0564", "34a1b20", "b5d9ecf4")

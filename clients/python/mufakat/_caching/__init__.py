@@ -1,0 +1,1 @@
+"""The parts of `Cache.cached` and `Cache.get_or_set`."""

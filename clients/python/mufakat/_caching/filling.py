@@ -1,0 +1,264 @@
+"""Implements `Cache.get_or_set`: on a cache miss, one caller computes the value while the others wait.
+
+The cluster chooses that caller by granting it the fill lease, the right to store a value for the missing key.
+
+    read ──hit──> return the value
+     │ ^──wait── another caller has the lease
+     ├──lease granted──> compute ──put with the lease──> all callers get the value
+     │                      └──failed or rejected──> the next caller gets the lease
+     └──cache unavailable──> compute for this caller only
+
+A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
+from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
+A failed release is retried until it succeeds. A lease also expires, but only while the cluster has a leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from secrets import token_hex
+from typing import Any, Generic, TypeVar, cast
+
+import msgspec
+
+from .._client_base import ClientBase
+from .._connection.breaker import ANSWER_SECONDS
+from .._connection.calls import now_s
+from .._values import as_type, computed
+from ..errors import MufakatError, OutcomeUnknown, Refused, VersionMismatch
+from ..locks import DRIFT_SHARE
+
+#: Duration of one long poll for a value that another caller is computing.
+WAIT_SECONDS = 10.0
+#: If the key is invalidated during the computation, the value is computed again, up to this many times in total.
+COMPUTED_MAX = 3
+#: A larger value is stored only with `required=True`. Reading it could take so long that it would look like an
+#: outage, and then all keys would bypass the cache.
+OPTIONAL_BYTES_MAX = 4 << 20
+
+Value = TypeVar("Value")
+Result = TypeVar("Result")
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+@dataclass(frozen=True, slots=True)
+class Hit:
+    """A cache hit. The value may be None."""
+
+    value: Any
+    version: int
+
+
+class Filling(Generic[Value]):
+    """One call of `Cache.get_or_set`.
+
+    Args:
+        name: the cache key, including the prefix.
+        load: the function that computes the value.
+        kind: the type to convert the value to.
+        lease: seconds that `load` may take.
+        put_fields: further fields of the `cache.put` request.
+        required: raise an error if the cache is unavailable.
+        key_tag: an extra tag for the value; see `_cached_keys`.
+    """
+
+    def __init__(
+        self,
+        client: ClientBase,
+        name: str,
+        load: Callable[[], Awaitable[Value]],
+        kind: Any,
+        *,
+        lease: float,
+        put_fields: Mapping[str, Any],
+        required: bool,
+        key_tag: str | None = None,
+    ) -> None:
+        self._client = client
+        # Read `calls` before `cache_breaker`. In a new event loop, reading `calls` creates a new circuit breaker.
+        self._calls = client.calls
+        self._breaker = client.cache_breaker
+        self._name = name
+        self._load = load
+        self._kind = kind
+        self._lease_seconds = lease
+        self._put_fields = put_fields
+        self._is_required = required
+        self._key_tag = key_tag
+
+    async def value(self) -> Value:
+        """Returns the cached or computed value. `Cache.get_or_set` lists the errors."""
+        for count in itertools.count(1):
+            found = await self._find() if count <= COMPUTED_MAX else None
+            if found is None:
+                return self._in_json(await self._load())[1]
+            if isinstance(found, Hit):
+                with suppress(msgspec.ValidationError):
+                    return cast(Value, as_type(found.value, self._kind))
+                # The value has the wrong type; another version of the program probably stored it. Compute it again.
+                await self._remove(found.version)
+                continue
+            value, is_final = await self._fill(found)
+            if is_final or count == COMPUTED_MAX:
+                return value
+        raise AssertionError("unreachable")
+
+    # Reading
+
+    async def _find(self) -> Hit | int | None:
+        """Returns a hit or the number of a granted fill lease. None means that the cache cannot be used."""
+        refused = self._client.refused_values
+        if not self._is_required and (not self._breaker.is_available or self._name in refused):
+            return None
+        wait = 0.0
+        while True:
+            try:
+                answer = await self._read(wait)
+            except (MufakatError, UnicodeEncodeError) as error:
+                if self._is_required:
+                    raise
+                self._client.refused_values.on_error(self._name, error)
+                return None
+            if answer["hit"]:
+                return Hit(answer["val"], int(answer["version"]))
+            if answer.get("lease") is not None:
+                lease = int(answer["lease"])
+                if self._is_required or refused.may_try(self._name):
+                    return lease
+                # An earlier value was rejected, e.g. as too large. It is too soon to try again, so store nothing.
+                self._start(self._release_lease(lease))
+                return None
+            wait = WAIT_SECONDS
+
+    async def _read(self, wait: float) -> dict[str, Any]:
+        """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
+        # The suffix announces the key tag, so that the cluster remembers a deletion during the computation.
+        key = token_hex(16) + (self._key_tag or "")
+        body = {"key": self._name, "wait": wait, "lease_ttl": self._lease_seconds}
+        undo = partial(self._undo, key)
+        try:
+            if not wait:
+                return await self._ask("cache.get", body, key=key, undo=undo)
+            waiting = self._calls.ask("cache.get", body, wait=wait, key=key, undo=undo)
+            return await (waiting if self._is_required else self._breaker.run(waiting))
+        except OutcomeUnknown:
+            self._undo(key, None)
+            raise
+        except asyncio.CancelledError:
+            if not self._breaker.is_confirmed:
+                # A node may have granted a lease and then failed. Release it now, because no response will come.
+                self._undo(key, None)
+            raise
+
+    async def _remove(self, version: int) -> None:
+        """Deletes the cached value if it still has this version."""
+        with suppress(VersionMismatch if self._is_required else MufakatError):
+            await self._ask("cache.delete", {"key": self._name, "if_version": version})
+
+    @property
+    def _ask(self) -> Callable[..., Awaitable[dict[str, Any]]]:
+        """The function that sends requests. If the cache is optional, a circuit breaker ends them within a second."""
+        return self._calls.ask if self._is_required else self._breaker.ask
+
+    # Computing
+
+    async def _fill(self, lease: int) -> tuple[Value, bool]:
+        """Computes and stores the value. Returns (value, is_final). It is not final if the key changed meanwhile."""
+        begun_s = now_s()
+        try:
+            made, value = self._in_json(await self._load())
+        except BaseException:
+            self._start(self._release_lease(lease))
+            raise
+        if made is None:
+            self._start(self._release_lease(lease))
+            return value, True
+        # Store in a background task, so that the caller can return before a slow put ends. A late put cannot
+        # overwrite a newer value, because it needs a valid lease.
+        putting = self._start(self._put(lease, made))
+        timeout_s = ANSWER_SECONDS if self._breaker.is_available else 0.0
+        await asyncio.wait({putting}, timeout=None if self._is_required else timeout_s)
+        error = putting.result() if putting.done() else None
+        if isinstance(error, VersionMismatch):
+            took_s = now_s() - begun_s
+            if took_s < self._lease_seconds * (1 - DRIFT_SHARE):
+                return value, False
+            warning = "%r is not cached: it took %.1f s to compute, but its lease is %g s. Pass a longer `lease`."
+            logger.warning(warning, self._name, took_s, self._lease_seconds)
+        elif error is not None and self._is_required:
+            raise error
+        return value, True
+
+    def _in_json(self, loaded: Value) -> tuple[bytes | None, Value]:
+        """Returns the JSON to store (None if the value cannot be stored) and the value for the caller."""
+        value, encoded = computed(loaded, self._kind)
+        if isinstance(encoded, bytes):
+            if self._is_required or len(encoded) <= OPTIONAL_BYTES_MAX:
+                return encoded, value
+            encoded = ValueError(f"it has {len(encoded)} bytes; more than {OPTIONAL_BYTES_MAX} need `required=True`")
+        if self._is_required:
+            raise encoded
+        self._client.refused_values.on_error(self._name, encoded)
+        return None, value
+
+    async def _put(self, lease: int, made: bytes) -> MufakatError | None:
+        """Stores the value, or returns the error. `VersionMismatch` means that the lease is no longer valid."""
+        try:
+            await self._store({"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._put_fields})
+        except VersionMismatch as error:
+            return error
+        except MufakatError as error:
+            self._client.refused_values.on_error(self._name, error)
+            self._start(self._release_lease(lease))
+            return error
+        self._client.refused_values.on_stored(self._name)
+        return None
+
+    async def _store(self, body: Mapping[str, Any]) -> None:
+        """Sends the put. Omits the key tag if the limit of tags or the token's prefixes forbid it."""
+        if self._key_tag is not None:
+            try:
+                await self._calls.ask("cache.put", {**body, "tags": [*body.get("tags", ()), self._key_tag]})
+            except Refused as error:
+                if error.reason not in ("bad_request", "forbidden"):
+                    raise
+            else:
+                return
+        await self._calls.ask("cache.put", body)
+
+    # Releasing unused leases
+
+    def _undo(self, key: str, answer: Mapping[str, Any] | None) -> None:
+        """Releases the lease that a cancelled request may have got. `key` is its idempotency key, and `answer` is
+        its response, or None if the response did not arrive."""
+        if answer is None:
+            self._start(self._release_unknown_lease(key))
+        elif answer.get("lease") is not None:
+            self._start(self._release_lease(int(answer["lease"])))
+
+    async def _release_unknown_lease(self, key: str) -> None:
+        """Repeats the request with its idempotency key to learn if it got a lease, and releases that lease."""
+        answer = await self._retry("cache.get", {"key": self._name, "lease_ttl": self._lease_seconds}, key)
+        if answer.get("lease") is not None:
+            await self._release_lease(int(answer["lease"]))
+
+    async def _release_lease(self, lease: int) -> None:
+        """Releases the lease, so that the next waiting caller can compute the value."""
+        await self._retry("cache.delete", {"key": self._name, "lease": lease})
+
+    async def _retry(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
+        """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""
+        # A rejection is harmless: the lease may have expired, or a put may have used it just before the release.
+        with suppress(Refused, VersionMismatch):
+            return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_available)
+        return {}
+
+    def _start(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+        return self._client.background.start(work, f"mufakat fills {self._name}")

@@ -1,0 +1,1 @@
+"""The parts of the Celery transport, `mufakat.celery`."""

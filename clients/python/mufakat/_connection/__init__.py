@@ -1,0 +1,1 @@
+"""Finds the nodes, connects to them and retries calls."""

@@ -1,0 +1,249 @@
+"""Sends one library call to the cluster, and retries it on other nodes with the same idempotency key.
+
+    200                       return the response
+    503, connection refused   not executed: retry
+    504, connection lost      possibly executed: retry with the same key
+    429                       not executed: retry after the delay that the node requests
+    other errors              raise the matching exception
+    timeout                   raise OutcomeUnknown if possibly executed, else Unavailable or Overloaded
+
+The status and the reason of a response decide how it is handled; see docs/http-clients.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from itertools import count
+from math import inf
+from secrets import token_hex
+from typing import Any
+
+from ..backoff import BETWEEN_CALLS
+from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
+from .link import Answer, NodeLost, Undo, Unreachable
+from .nodes import Link, Nodes
+
+#: An attempt's own timeout ends this long after the deadline of its call, because only a cancelled attempt is undone.
+OVERRUN_SECONDS = 0.05
+#: Delay before `ask_until_answered` repeats a call that has timed out.
+RETRY_PAUSE_SECONDS = 1.0
+#: Smallest `wait` of a retry. A `wait` of 0 means "do not block", which the cluster treats as a different request.
+WAIT_SECONDS_MIN = 0.001
+#: A retry of these operations may have a shorter `wait` than the first attempt. For other operations, the cluster
+#: rejects a changed body under the same idempotency key (`idempotency_key_reused`).
+WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
+#: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
+AUTOMATIC_PREFIX = "~auto."
+#: `ask` uses that prefix only if its retries end within this time. The rest is a margin for delayed requests.
+AUTOMATIC_SECONDS_MAX = 90.0
+
+#: CLOCK_BOOTTIME on Linux. CLOCK_MONOTONIC_RAW on macOS, where CLOCK_MONOTONIC can step backwards.
+_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
+
+
+def now_s() -> float:
+    """Returns a monotonic time that includes suspension of the host. The event loop's clock may exclude it."""
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+
+
+@dataclass(slots=True)
+class FailedAttempt:
+    """The result of a failed attempt that can be retried."""
+
+    error: MufakatError
+    #: True if the request may have been executed.
+    is_unknown: bool = False
+    #: Delay that the cluster requests before the next attempt.
+    pause_s: float = 0.0
+
+
+class Calls:
+    """Sends all requests of one client, with retries and failover.
+
+    Args:
+        seconds: the timeout of a call, in addition to its `wait`.
+    """
+
+    def __init__(self, nodes: Nodes, seconds: float) -> None:
+        self.nodes = nodes
+        self.seconds = seconds
+        #: Number of calls in progress, and an event that is set when the number drops to 0.
+        self._pending = 0
+        self._idle: asyncio.Event | None = None
+        self._keys = map((token_hex(8) + "-%d").__mod__, count())
+
+    async def ask(
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        *,
+        changes: bool = True,
+        wait: float = 0.0,
+        key: str | None = None,
+        undo: Undo | None = None,
+        each: float = inf,
+    ) -> dict[str, Any]:
+        """Calls an operation and returns the response body, in which `ok` may be false.
+
+        Args:
+            changes: True if the operation changes state and therefore needs an idempotency key.
+            wait: seconds that the request may wait in the cluster.
+            key: the idempotency key. By default, a new key is generated.
+            undo: called with a response that arrives after the call was cancelled, for example to release a lock.
+            each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried. By
+                default, the call stays with a slow node until that node fails or is silent.
+
+        Raises:
+            MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
+        """
+        if changes and key is None:
+            key = (AUTOMATIC_PREFIX if wait + self.seconds <= AUTOMATIC_SECONDS_MAX else "") + next(self._keys)
+        group = operation.partition(".")[0]
+        until_s = asyncio.get_running_loop().time() + wait + self.seconds
+        tried: FailedAttempt | None = None
+        link = self.nodes.chosen(group)
+        self._pending += 1
+        try:
+            if link is not None and (undo is None or each < self.seconds):
+                # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
+                # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
+                seconds = wait + min(each, self.seconds)
+                found = await self._try(group, link, operation, body, key, seconds, undo, wait)
+                if not isinstance(found, FailedAttempt):
+                    return found
+                tried = found
+            return await self._retry(operation, body, group, wait, key, undo, each, tried, until_s)
+        finally:
+            self._pending -= 1
+            if self._idle is not None and not self._pending:
+                self._idle.set()
+
+    async def ask_until_answered(
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        *,
+        key: str | None = None,
+        ready: Callable[[], Awaitable[object]] | None = None,
+    ) -> dict[str, Any]:
+        """Retries a call without a time limit. Returns the response, or an empty dict if the client closes.
+
+        All attempts use the same idempotency key, which may expire. So the body must have a token or a receipt that
+        prevents a second execution.
+
+        Args:
+            ready: awaited before each attempt.
+
+        Raises:
+            MufakatError: the cluster rejected the request.
+        """
+        key = AUTOMATIC_PREFIX + next(self._keys) if key is None else key
+        while not self.nodes.is_closed:
+            if ready is not None:
+                await ready()
+            try:
+                return await self.ask(operation, body, key=key)
+            except (Unavailable, Overloaded, OutcomeUnknown):
+                await asyncio.sleep(RETRY_PAUSE_SECONDS)
+        return {}
+
+    async def wait_idle(self) -> None:
+        if self._pending:
+            self._idle = asyncio.Event()
+            await self._idle.wait()
+
+    async def _retry(
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        group: str,
+        wait: float,
+        key: str | None,
+        undo: Undo | None,
+        each: float,
+        tried: FailedAttempt | None,
+        until_s: float,
+    ) -> dict[str, Any]:
+        """Retries until a response arrives. At the deadline, cancels the pending request and raises an error."""
+        loop = asyncio.get_running_loop()
+        is_unknown = is_in_flight = False
+        try:
+            async with asyncio.timeout_at(until_s):
+                for attempt in count(1):
+                    if tried is not None:
+                        is_unknown |= tried.is_unknown
+                        left_s = until_s - loop.time()
+                        # Shorten the backoff near the deadline, so that the call does not give up early.
+                        pause_s = max(min(BETWEEN_CALLS.delay(attempt), left_s / 2), tried.pause_s)
+                        if self.nodes.is_closed or left_s < BETWEEN_CALLS.first or pause_s >= left_s:
+                            break
+                        await asyncio.sleep(pause_s)
+                    try:
+                        link = self.nodes.chosen(group) or await self.nodes.find(group)
+                    except Unreachable as error:
+                        tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
+                        continue
+                    if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
+                        # Send only the remaining wait time, so that a failover does not extend the total wait.
+                        wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
+                        body = {**body, "wait": wait}
+                    is_in_flight = True
+                    seconds = min(wait + each, until_s - loop.time() + OVERRUN_SECONDS)
+                    found = await self._try(group, link, operation, body, key, seconds, undo, wait)
+                    if not isinstance(found, FailedAttempt):
+                        return found
+                    tried, is_in_flight = found, False
+        except TimeoutError:
+            is_unknown |= is_in_flight
+        if is_unknown and key is not None:
+            raise OutcomeUnknown(
+                f"The outcome of `{operation}` is unknown: it may have been executed, or may still be. "
+                "Check the state before you repeat it.",
+                reason="outcome_unknown",
+            )
+        if tried is None:
+            raise Unavailable(f"No node of `{group}` can be reached (timed out).")
+        raise tried.error
+
+    async def _try(
+        self,
+        group: str,
+        link: Link,
+        operation: str,
+        body: Mapping[str, Any],
+        key: str | None,
+        seconds: float,
+        undo: Undo | None,
+        wait: float,
+    ) -> dict[str, Any] | FailedAttempt:
+        """Sends the request to one node. Returns the response body or a retryable failure. Other errors raise."""
+        try:
+            answer = await link.ask(operation, body, key, seconds, undo, wait)
+        except NodeLost as lost:
+            return self.on_lost(group, link, lost)
+        return answer.body if answer.status == 200 else self.classify(group, link, answer)
+
+    def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
+        self.nodes.leave(group, link)
+        return FailedAttempt(Unavailable(f"The connection to a node was lost ({lost})."), is_unknown=True)
+
+    def classify(self, group: str, link: Link, answer: Answer) -> FailedAttempt:
+        """Returns a retryable failure for an error response. Raises `MufakatError` if the error is final."""
+        status, body = answer
+        if status in (408, 429):
+            pause_s = float(body.get("retry_after_s", 1))
+            return FailedAttempt(error_of(body), pause_s=pause_s)
+        if status in (499, 500, 503, 504):
+            self.nodes.leave(group, link)
+            return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
+        site = {group: body.get("addresses", ())}
+        if status == 404 and body.get("group") == group and self.nodes.learn(link, site):
+            # This node does not host the group, but it has listed the nodes that do. Retry on those nodes. If they
+            # stay unreachable, the call ends with this error.
+            known = ", ".join(site[group])
+            return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."))
+        raise error_of(body)
+

@@ -1,0 +1,308 @@
+"""Connects to a node over plain HTTP, with one request per call. This is the fallback if a proxy blocks WebSockets.
+
+Consumers use long polling. Watchers read server-sent events (HTML standard, section 9.2).
+
+HTTP has no pings. While a response is late, the link requests `/health` to tell a slow node from a frozen one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from io import BytesIO
+from typing import Any
+
+import msgspec
+from aiohttp import (
+    ClientConnectorError,
+    ClientError,
+    ClientResponse,
+    ClientSession,
+    ClientTimeout,
+    ConnectionTimeoutError,
+)
+
+from .._encoding import encode
+from .link import (
+    ANSWER_SECONDS,
+    Answer,
+    Ended,
+    Events,
+    NodeLost,
+    OnLate,
+    ParseFloat,
+    Reader,
+    Undo,
+    Unreachable,
+    call_undo,
+    deliveries_in,
+    timeout_ms,
+    why,
+)
+
+CONNECT_SECONDS = 2.0
+#: Duration of one long poll of a consumer.
+WAIT_SECONDS = 20.0
+#: Timeout of a long poll on a slow node.
+POLL_SECONDS_MAX = 30.0
+#: A response that is this late triggers a health check. The check is repeated at this interval.
+PROBE_SECONDS = 1.0
+#: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
+SILENT_SECONDS = 20.0
+#: If a caller is cancelled, the client still waits this long for the response, to undo its effect (for example, to
+#: release a granted lock). If no response comes, the client disconnects, and the node undoes the request itself.
+UNDO_WAIT_SECONDS = 0.5
+#: Maximum number of messages per long poll.
+TAKEN_MAX = 100
+#: A larger body is written in parts. aiohttp would warn that it blocks the event loop.
+WHOLE_BODY_BYTES_MAX = 1 << 20
+
+#: The operations that use GET. All other operations use POST.
+GET_OPERATIONS = frozenset({
+    "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
+    "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
+    "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
+    "cache.slowlog",
+})  # fmt: skip
+
+_json = msgspec.json
+
+
+class HttpLink:
+    """An HTTP connection to one node, with the same interface as `WebSocketLink`."""
+
+    def __init__(
+        self,
+        session: ClientSession,
+        address: str,
+        headers: Mapping[str, str],
+        groups: frozenset[str],
+        parse_float: ParseFloat | None,
+        node: str | None,
+    ) -> None:
+        self._node = node
+        self.address = address
+        self.groups = groups
+        self.site: Mapping[str, Sequence[str]] = {}
+        self.is_open: bool = True
+        self._session = session
+        self._headers = headers
+        self._read = Reader(parse_float).body
+        self._events: set[HttpEvents] = set()
+        #: The timeouts of the late requests. Each successful health check restarts them.
+        self._late: dict[asyncio.Timeout, None] = {}
+        self._probing: asyncio.Task[None] | None = None
+
+    async def ask(
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        key: str | None,
+        seconds: float,
+        undo: Undo | None = None,
+        wait: float = 0.0,
+    ) -> Answer:
+        """See `WebSocketLink.ask`."""
+        if undo is None:
+            return await self._ask(operation, body, key, seconds, wait)
+        asking = asyncio.create_task(
+            self._ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}"
+        )
+        try:
+            return await asyncio.shield(asking)
+        except asyncio.CancelledError:
+            asyncio.get_running_loop().call_later(UNDO_WAIT_SECONDS, asking.cancel)
+            asking.add_done_callback(partial(call_undo, undo))
+            raise
+
+    async def _ask(
+        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, wait: float
+    ) -> Answer:
+        headers = {} if key is None else {"Idempotency-Key": key}
+        headers["Mufakat-Timeout-Ms"] = str(timeout_ms(seconds))
+        # Encode outside the `try`, so that an invalid body raises its own error instead of `NodeLost`.
+        request = self.request(operation, body, headers)
+        try:
+            async with asyncio.timeout(seconds), self._while_alive(wait), request as response:
+                if response.status == 413 and response.content_type != "application/json":
+                    detail = f"A proxy for {self.address} rejected the request as too large; send less data."
+                    return Answer(413, {"ok": False, "reason": "too_large", "detail": detail})
+                fields = self._read(await response.read())
+                if (after := response.headers.get("Retry-After", "")).isdecimal():
+                    fields["retry_after_s"] = int(after)
+                return Answer(response.status, fields)
+        except (ClientConnectorError, ConnectionTimeoutError) as error:
+            detail = f"{self.address} cannot be reached: {why(error)}"
+            return Answer(503, {"ok": False, "reason": "", "detail": detail})
+        except (OSError, ClientError, TimeoutError, ValueError) as error:
+            raise NodeLost(f"{self.address}: {why(error)}") from error
+
+    @asynccontextmanager
+    async def _while_alive(self, wait: float) -> AsyncIterator[None]:
+        """Raises TimeoutError if, after `wait`, the node passes no health check for `ANSWER_SECONDS`."""
+        async with asyncio.timeout(wait + ANSWER_SECONDS) as timeout:
+            timer = asyncio.get_running_loop().call_later(wait + PROBE_SECONDS, self._on_late, timeout)
+            try:
+                yield
+            finally:
+                timer.cancel()
+                self._late.pop(timeout, None)
+                if self._probing is not None and not self._late:
+                    self._probing.cancel()
+                    self._probing = None
+
+    def _on_late(self, timeout: asyncio.Timeout) -> None:
+        self._late[timeout] = None
+        if self._probing is None:
+            self._probing = asyncio.create_task(self._probe(), name=f"mufakat probes {self.address}")
+
+    async def _probe(self) -> None:
+        while self.is_open:
+            with suppress(Unreachable):
+                node, _ = await _health(self._session, self.address, self._headers)
+                if node != self._node:
+                    # A load balancer is in between. The health of one node says nothing about a request at another.
+                    return
+                for timeout in self._late:
+                    if not timeout.expired():
+                        timeout.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
+            await asyncio.sleep(PROBE_SECONDS)
+
+    def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
+        """Returns the HTTP request for an operation, as an async context manager."""
+        url = f"{self.address}/{operation.replace('.', '/')}"
+        timeout = ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
+        if operation in GET_OPERATIONS:
+            query = {name: str(value) for name, value in body.items()}
+            return self._session.get(url, params=query, headers={**self._headers, **headers}, timeout=timeout)
+        sent = {**self._headers, **headers, "Content-Type": "application/json"}
+        data = encode(body)
+        content = BytesIO(data) if len(data) > WHOLE_BODY_BYTES_MAX else data
+        return self._session.post(url, data=content, headers=sent, timeout=timeout)
+
+    def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
+        """See `WebSocketLink.subscribe`."""
+        # This link has no lasting connection that could break. So `is_open` is False only after the client closed.
+        if not self.is_open:
+            raise NodeLost(f"{self.address}: the client was closed")
+        source = self._messages if operation == "queue.consume" else self._watched
+        events = HttpEvents(credit, on_late)
+        self._events.add(events)
+        events.begin(source(events, operation, body)).add_done_callback(lambda _: self._events.discard(events))
+        return events
+
+    async def close(self) -> None:
+        self.is_open = False
+        for each in tuple(self._events):
+            each.close()
+
+    async def _messages(
+        self, events: HttpEvents, operation: str, body: Mapping[str, Any]
+    ) -> AsyncIterator[dict[str, Any]]:
+        while True:
+            count = min(await events.wait_credit(), TAKEN_MAX)
+            asked = {**body, "max": count, "wait": WAIT_SECONDS}
+            answer = await self.ask("queue.deq", asked, None, POLL_SECONDS_MAX, events.undo, WAIT_SECONDS)
+            if answer.status != 200:
+                raise Ended(answer)
+            for message in deliveries_in(answer.body):
+                yield {"event": "message", "position": "", "data": message}
+
+    async def _watched(
+        self, events: HttpEvents, operation: str, body: Mapping[str, Any]
+    ) -> AsyncIterator[dict[str, Any]]:
+        try:
+            async with self.request(operation, body, {}) as response:
+                if response.status != 200:
+                    raise Ended(Answer(response.status, self._read(await response.read())))
+                async for event in _server_sent(response):
+                    yield event
+        except (OSError, ClientError, TimeoutError, ValueError) as error:
+            raise NodeLost(f"{self.address}: {why(error)}") from error
+        raise NodeLost(f"{self.address} closed the connection")
+
+
+class HttpEvents(Events):
+    """The events of one subscription. A task fetches them while it has *credit*: room for more events."""
+
+    def __init__(self, credit: int, on_late: OnLate) -> None:
+        super().__init__(on_late)
+        self._credit = credit
+        self._has_credit = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def begin(self, source: AsyncIterator[dict[str, Any]]) -> asyncio.Task[None]:
+        self._task = asyncio.create_task(self._take(source), name="mufakat fetches events")
+        return self._task
+
+    def allow(self, count: int) -> None:
+        self._credit += count
+        self._has_credit.set()
+
+    def undo(self, answer: Mapping[str, Any] | None) -> None:
+        """Passes the messages of a cancelled long poll to the callback `on_late`, which requeues them."""
+        for message in deliveries_in(answer or {}):
+            self._on_late({"event": "message", "position": "", "data": message})
+
+    async def wait_credit(self) -> int:
+        """Waits for credit, and returns the number of events that may be delivered."""
+        while not self._credit:
+            self._has_credit.clear()
+            await self._has_credit.wait()
+        return self._credit
+
+    def close(self) -> list[dict[str, Any]]:
+        if self._task is not None:
+            self._task.cancel()
+        self.on_end(self._end or NodeLost("the subscription was closed"))
+        return super().close()
+
+    async def _take(self, source: AsyncIterator[dict[str, Any]]) -> None:
+        try:
+            async for event in source:
+                await self.wait_credit()
+                self._credit -= 1
+                self.on_event(event)
+        except Exception as end:
+            self.on_end(end)
+
+
+async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]]:
+    """Parses server-sent events, and yields them in the format of WebSocket events."""
+    fields: dict[str, str] = {}
+    while True:
+        async with asyncio.timeout(SILENT_SECONDS):
+            line = (await response.content.readline()).decode()
+        if not line:
+            return
+        name, _, value = line.rstrip("\r\n").partition(":")
+        if name:
+            fields[name] = value.removeprefix(" ")
+        elif "data" in fields:
+            data = _json.decode(fields["data"])
+            yield {"event": fields.get("event", "message"), "position": fields.get("id", ""), "data": data}
+            fields = {}
+
+
+async def open_http(
+    session: ClientSession, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
+) -> HttpLink:
+    """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
+    node, groups = await _health(session, address, headers)
+    return HttpLink(session, address, headers, groups, parse_float, node)
+
+
+async def _health(
+    session: ClientSession, address: str, headers: Mapping[str, str]
+) -> tuple[str | None, frozenset[str]]:
+    """Returns the id and the groups of the node at `address`. Raises `Unreachable`."""
+    try:
+        async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/health", headers=headers) as response:
+            health = _json.decode(await response.read(), type=dict[str, Any])
+            return health.get("id"), frozenset(health["groups"])
+    except (msgspec.MsgspecError, KeyError, TypeError) as error:
+        raise Unreachable(f"{address} is not the client port of a node") from error
+    except (OSError, ClientError, TimeoutError) as error:
+        raise Unreachable(f"{address}: {why(error)}") from error

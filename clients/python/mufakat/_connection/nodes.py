@@ -1,0 +1,226 @@
+"""Discovers the nodes of the cluster, and chooses one node for each Raft group.
+
+The client starts with a few addresses and learns the others from the nodes. It keeps using a node until that node
+fails; a failed node is then tried last for a while. Nodes are tried in random order to spread the clients, and a
+slow connection attempt does not block the next attempt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from random import random
+from ssl import SSLContext
+from typing import Any
+from urllib.parse import urlsplit
+
+from aiohttp import ClientSession, TCPConnector, WSServerHandshakeError
+
+from ..errors import Refused
+from .http import HttpLink, open_http
+from .link import OnLost, ParseFloat, Unreachable
+from .websocket import NoWebSocket, WebSocketLink, open_websocket
+
+#: A connection to one node.
+Link = WebSocketLink | HttpLink
+
+#: For this long after a node has failed, all other nodes are tried first.
+AVOIDED_SECONDS = 5.0
+#: If a connection attempt takes longer than this, the next node is tried concurrently.
+HEAD_START_SECONDS = 0.25
+#: Maximum number of known nodes.
+NODES_MAX = 1_000
+
+_HANDSHAKE = {
+    401: "This cluster requires a valid access token: pass `token=`.",
+    403: "The node denied access: either the token's role does not allow this, or the node does not accept this "
+    "host name (MUFAKAT_ALLOWED_HOSTS).",
+}
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    address: str
+    #: The groups that the node hosts. None means not known yet.
+    groups: frozenset[str] | None = None
+    link: Link | None = None
+    #: The connection attempt in progress.
+    connecting: asyncio.Task[Node] | None = None
+    #: Until this time, other nodes are tried first.
+    avoided_until_s: float = 0.0
+
+
+class Nodes:
+    """The known nodes of one client, and the connections to them."""
+
+    def __init__(
+        self,
+        addresses: Iterable[str],
+        headers: Mapping[str, str],
+        parse_float: ParseFloat | None = None,
+        trust: SSLContext | None = None,
+        on_lost: OnLost | None = None,
+    ) -> None:
+        self._nodes = {address: Node(address) for address in addresses}
+        self._headers = headers
+        self._parse_float = parse_float
+        self._trust = trust
+        self._on_lost = on_lost
+        self._session: ClientSession | None = None
+        #: The current node of each group.
+        self._chosen: dict[str, Node] = {}
+        self._finding: dict[str, asyncio.Task[Link]] = {}
+        self.is_closed: bool = False
+
+    def chosen(self, group: str) -> Link | None:
+        """Returns the open connection to the current node of the group, or None."""
+        node = self._chosen.get(group)
+        if node is None or node.link is None:
+            return None
+        if not node.link.is_open:
+            # The node is shutting down or has failed.
+            self.leave(group, node.link)
+            return None
+        return node.link
+
+    async def find(self, group: str) -> Link:
+        """Chooses a node for the group and connects to it.
+
+        If no node of the group is reachable, returns a link to any other node. That node rejects the request, but
+        its response lists the addresses of the group's nodes.
+
+        Raises:
+            Unreachable: no node can be reached.
+            Refused: the nodes deny access to this client.
+        """
+        if self.is_closed:
+            raise Unreachable("the client was closed")
+        finding = self._finding.get(group)
+        if finding is None:
+            finding = self._finding[group] = asyncio.create_task(self._find(group), name=f"mufakat finds {group}")
+            finding.add_done_callback(lambda _: self._finding.pop(group))
+            finding.add_done_callback(_retrieve_exception)
+        # Other callers share this task. `asyncio.wait` leaves it running if this caller is cancelled.
+        await asyncio.wait({finding})
+        if finding.cancelled():
+            raise Unreachable("the client was closed")
+        return finding.result()
+
+    def leave(self, group: str, link: Link) -> None:
+        """Marks the node as failed, so that the next request to the group uses another node."""
+        node = self._nodes[link.address]
+        if self._chosen.get(group) is node:
+            del self._chosen[group]
+        node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
+
+    def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
+        """Adds the nodes in `site` (group -> addresses). Returns True if each listed group has a node to try."""
+        # New addresses get the scheme of `link`, so that a client of https never sends its token unencrypted.
+        scheme = urlsplit(link.address).scheme
+        for group, addresses in site.items():
+            for address in (f"{scheme}://{each}" for each in addresses):
+                if address not in self._nodes and len(self._nodes) < NODES_MAX:
+                    self._nodes[address] = Node(address, frozenset())
+                node = self._nodes.get(address)
+                if node is not None and node.groups is not None:
+                    node.groups |= {group}
+        return all(map(self._candidates, site))
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if self._on_lost is not None:
+            self._on_lost()
+        connecting = [node.connecting for node in self._nodes.values() if node.connecting is not None]
+        for task in (*self._finding.values(), *connecting):
+            task.cancel()
+        if connecting:
+            await asyncio.wait(connecting)
+        await asyncio.gather(*(node.link.close() for node in self._nodes.values() if node.link is not None))
+        if self._session is not None:
+            await self._session.close()
+            self._session = None
+
+    async def _find(self, group: str) -> Link:
+        """Connects to a node of the group. If an attempt is slow, the next node is tried concurrently."""
+        waiting = self._candidates(group)
+        trying: set[asyncio.Task[Node]] = set()
+        trouble: Exception = Unreachable(f"no known node hosts the group `{group}`")
+        while waiting or trying:
+            if waiting:
+                trying.add(self._connect(waiting.pop(0)))
+            done, trying = await asyncio.wait(
+                trying, timeout=HEAD_START_SECONDS if waiting else None, return_when=asyncio.FIRST_COMPLETED
+            )
+            for each in done:
+                try:
+                    node = each.result()
+                except (Unreachable, Refused) as error:
+                    # Prefer reporting denied access over connection errors.
+                    trouble = trouble if isinstance(trouble, Refused) else error
+                    continue
+                if node.link is not None and group in node.link.groups:
+                    self._chosen[group] = node
+                    return node.link
+        for node in self._nodes.values():
+            if node.link is not None and node.link.is_open:
+                return node.link
+        raise trouble
+
+    def _candidates(self, group: str) -> list[Node]:
+        now_s = asyncio.get_running_loop().time()
+        nodes = [node for node in self._nodes.values() if node.groups is None or group in node.groups]
+
+        def rank(node: Node) -> tuple[bool, bool, bool, float]:
+            is_connected = node.link is not None and node.link.is_open
+            return node.avoided_until_s > now_s, not is_connected, node.groups is None, random()
+
+        return sorted(nodes, key=rank)
+
+    def _connect(self, node: Node) -> asyncio.Task[Node]:
+        """Returns the task that connects to the node. Concurrent callers share one task, even across groups."""
+        if node.connecting is None:
+
+            def on_done(_: object) -> None:
+                node.connecting = None
+
+            node.connecting = asyncio.create_task(self._open(node), name=f"mufakat connects to {node.address}")
+            node.connecting.add_done_callback(on_done)
+            node.connecting.add_done_callback(_retrieve_exception)
+        return node.connecting
+
+    async def _open(self, node: Node) -> Node:
+        """Connects by WebSocket, or else by plain HTTP. Raises `Unreachable` or `Refused`."""
+        if node.link is None or not node.link.is_open:
+            if self._session is None:
+                self._session = open_session(self._trust)
+            try:
+                node.link = await open_websocket(
+                    self._session,
+                    node.address,
+                    self._headers,
+                    parse_float=self._parse_float,
+                    on_lost=self._on_lost,
+                )
+            except NoWebSocket:
+                node.link = await open_http(self._session, node.address, self._headers, self._parse_float)
+            except WSServerHandshakeError as error:
+                reason = "unauthenticated" if error.status == 401 else "forbidden"
+                raise Refused(_HANDSHAKE[error.status], reason=reason) from None
+            except Unreachable:
+                node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
+                raise
+            node.groups = node.link.groups
+            self.learn(node.link, node.link.site)
+        return node
+
+
+def _retrieve_exception(task: asyncio.Task[Any]) -> None:
+    """Prevents asyncio's "exception was never retrieved" message if all callers of the task were cancelled."""
+    if not task.cancelled():
+        task.exception()
+
+
+def open_session(trust: SSLContext | None) -> ClientSession:
+    """Returns an HTTP session without a DNS cache, because a node may move to another IP address."""
+    return ClientSession(connector=TCPConnector(ssl=True if trust is None else trust, ttl_dns_cache=0))

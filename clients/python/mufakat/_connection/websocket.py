@@ -1,0 +1,414 @@
+"""Multiplexes concurrent requests over one WebSocket to one node. Responses can arrive in any order.
+
+    request ──batched with the other requests of this loop iteration──> sent ──> response
+      ├──the caller is cancelled, or the request times out──> `$cancel` is sent
+      └──the node is silent, or the socket breaks──> NodeLost
+
+A frame is a JSON list of requests, `[[7, "cache.delete", {"key": "a"}]]`, or of responses, `[[7, 200, {...}]]`.
+
+This module never retries. While requests or subscriptions are pending, it closes the connection if the node sends
+nothing, not even a pong, for `SILENT_SECONDS`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import msgspec
+from aiohttp import (
+    ClientError,
+    ClientSession,
+    ClientWebSocketResponse,
+    ClientWSTimeout,
+    WSMsgType,
+    WSServerHandshakeError,
+)
+
+from .._encoding import encode
+from .link import (
+    ANSWER_SECONDS,
+    TIMEOUT_MS_MAX,
+    Answer,
+    Ended,
+    Events,
+    Frame,
+    NodeLost,
+    OnLate,
+    OnLost,
+    ParseFloat,
+    Reader,
+    Undo,
+    Unreachable,
+    call_undo,
+    timeout_ms,
+    why,
+)
+
+#: Timeout for connecting, including the greeting: the first frame, in which the node describes itself.
+CONNECT_SECONDS = 2.0
+#: A ping is sent after this much silence, if requests or subscriptions are pending.
+PING_SECONDS = 1.0
+#: The connection counts as lost after this much silence.
+SILENT_SECONDS = 3.0
+#: Interval between checks for silence and for request timeouts.
+CHECK_SECONDS = 0.25
+#: At most this many pauses of the client extend one silence, so that a busy client still detects a frozen node.
+#: Sending a ping and reading its pong takes three iterations of the event loop.
+PAUSES_MAX = 3
+#: Timeout for the node's close frame.
+CLOSE_SECONDS = 0.5
+
+#: Temporary handshake errors: the node is stopping or overloaded, or a proxy cannot reach it.
+TEMPORARY_STATUSES = (429, 502, 503, 504)
+#: Status of a subscription event. Every other status is a final response.
+EVENT = 100
+#: A request of these operations may have a large frame of its own.
+LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
+
+_decode = msgspec.json.Decoder(Frame).decode
+
+
+class NoWebSocket(Exception):
+    """The server at this address does not accept WebSockets."""
+
+
+class WebSocketLink:
+    """A WebSocket connection to one node. Use `open_websocket` to create it."""
+
+    def __init__(
+        self,
+        address: str,
+        socket: ClientWebSocketResponse,
+        greeting: Mapping[str, Any],
+        parse_float: ParseFloat | None = None,
+        on_lost: OnLost | None = None,
+    ) -> None:
+        self.address = address
+        self.node: str = str(greeting["node"])
+        self.groups: frozenset[str] = frozenset(map(str, greeting["groups"]))
+        #: The `host:port` addresses of each group, if the node reports them.
+        self.site: Mapping[str, Sequence[str]] = greeting.get("site", {})
+        #: Ids of all nodes that this node knows.
+        self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
+        self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
+        self._cache_frame_bytes_max = int(greeting["limits"].get("cache_frame_bytes", self._frame_bytes_max))
+        #: False for an older node, which would close the connection if a request had the option `timeout_ms`.
+        self._sends_timeouts = "timeout_ms" in greeting["limits"]
+        self._loop = asyncio.get_running_loop()
+        self._socket = socket
+        self._read_frame = Reader(parse_float).frame
+        self._last_id = 0
+        #: Request id -> (future of the response, deadline, undo callback, whether `$cancel` was sent).
+        self._pending: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
+        #: Responses that arrived in the same loop iteration in which their callers were cancelled.
+        self._crossed: dict[int, Answer] = {}
+        self._events: dict[int, WebSocketEvents] = {}
+        self._on_lost = on_lost
+        self._outgoing: list[bytes] = []
+        #: Unsent large requests by id. Other requests pass them, so that a lock is renewed in time.
+        self._large: dict[int, bytes] = {}
+        self._writing: asyncio.Task[None] | None = None
+        self._received_s = 0.0
+        #: Number of pauses of this process during the current silence.
+        self._pauses = 0
+        self._watch: asyncio.TimerHandle | None = None
+        self._watch_due_s = 0.0
+        self._lost: NodeLost | None = None
+        self._closing: asyncio.Task[bool] | None = None
+        self._reading = asyncio.create_task(self._read(), name=f"mufakat reads {address}")
+
+    @property
+    def is_open(self) -> bool:
+        return self._lost is None
+
+    async def ask(
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        key: str | None,
+        seconds: float,
+        undo: Undo | None = None,
+        wait: float = 0.0,
+    ) -> Answer:
+        """Sends a request and returns its response, with any status.
+
+        If the caller is cancelled or the request times out, sends `$cancel` and passes the late response to `undo`.
+        That callback can reverse the effect of the request, for example by releasing a lock.
+
+        Args:
+            key: the idempotency key.
+            seconds: the timeout, including `wait`. A slow node may use all of it, as long as it replies to pings.
+            wait: seconds that the request may block in the cluster.
+
+        Raises:
+            NodeLost: the connection was lost, or the request timed out.
+        """
+        if self._lost is not None:
+            raise NodeLost(str(self._lost))
+        number = self._last_id = self._last_id + 1
+        options: dict[str, Any] = {} if key is None else {"idempotency_key": key}
+        if self._sends_timeouts:
+            options["timeout_ms"] = timeout_ms(seconds)
+        else:
+            seconds = min(seconds, wait + ANSWER_SECONDS)
+        # Encode before registering the request, because a body that is not valid JSON raises here.
+        data = encode((number, operation, body, options))
+        answer: asyncio.Future[Answer] = self._loop.create_future()
+        # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
+        # the result of this attempt, so the attempt must not be undone.
+        self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
+        self._send(number, data, may_be_large=operation in LARGE_OPERATIONS)
+        try:
+            return await answer
+        except asyncio.CancelledError:
+            if answer.cancelled():
+                self._cancel(number, undo, self._crossed.pop(number, None))
+            else:
+                answer.add_done_callback(partial(call_undo, undo))
+            raise
+
+    def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> WebSocketEvents:
+        """Starts a subscription. The node may send `credit` events before it needs more credit. Raises `NodeLost`."""
+        if self._lost is not None:
+            raise NodeLost(str(self._lost))
+        number = self._last_id = self._last_id + 1
+        events = self._events[number] = WebSocketEvents(self, number, on_late)
+        options = {"credit": credit, "timeout_ms": TIMEOUT_MS_MAX} if self._sends_timeouts else {"credit": credit}
+        self._send(number, encode((number, operation, body, options)))
+        return events
+
+    def send_control(self, operation: str, of: int, **more: int) -> None:
+        """Sends a control operation (`$cancel` or `$credit`) for the request with id `of`. Ignores the response."""
+        if self._lost is None:
+            self._last_id += 1
+            self._send(self._last_id, encode((self._last_id, operation, {"of": of, **more})))
+
+    async def close(self) -> None:
+        """Closes the connection. Pending requests fail with `NodeLost`."""
+        self._end("the client was closed")
+        assert self._closing is not None, "`_end` has started the close"
+        await asyncio.wait({self._reading, self._closing})
+
+    def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
+        """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""
+        if self._large.pop(number, None) is not None:
+            self._pending.pop(number, None)
+            return
+        answer: asyncio.Future[Answer] = self._loop.create_future()
+        answer.add_done_callback(partial(call_undo, undo))
+        if crossed is not None:
+            answer.set_result(crossed)
+        elif self._lost is not None:
+            answer.set_exception(NodeLost(str(self._lost)))
+        else:
+            self._pending[number] = answer, self._loop.time() + SILENT_SECONDS, None, True
+            self.send_control("$cancel", number)
+
+    # Socket I/O
+
+    def _send(self, number: int, data: bytes, *, may_be_large: bool = False) -> None:
+        bytes_max = self._cache_frame_bytes_max if may_be_large else self._frame_bytes_max
+        if len(data) + 2 > bytes_max:
+            detail = f"The request has {len(data)} bytes, but the limit is {bytes_max}; send less data."
+            if may_be_large:
+                detail += " The limit follows MUFAKAT_CACHE_VALUE_BYTES_MAX and MUFAKAT_CACHE_COMMAND_BYTES_MAX."
+            self._answer(number, 413, {"ok": False, "reason": "too_large", "detail": detail})
+            return
+        if len(data) + 2 > self._frame_bytes_max:
+            self._large[number] = data
+        else:
+            self._outgoing.append(data)
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
+        if self._watch is None:
+            self._received_s, self._pauses = self._loop.time(), 0
+            self._schedule_check()
+
+    async def _write(self) -> None:
+        try:
+            while self._outgoing or self._large:
+                if self._outgoing:
+                    await self._socket.send_frame(self._take_frame(), WSMsgType.TEXT)
+                if self._large:
+                    await self._socket.send_frame(b"[%b]" % self._large.pop(next(iter(self._large))), WSMsgType.TEXT)
+        except (ConnectionError, ClientError, RuntimeError) as error:
+            self._end(f"the connection broke: {error}")
+        finally:
+            self._writing = None
+
+    def _take_frame(self) -> bytes:
+        """Removes as many queued requests as fit in one frame, and returns that frame."""
+        size = 2
+        for count, data in enumerate(self._outgoing):
+            size += len(data) + 1
+            if size > self._frame_bytes_max and count:
+                break
+        else:
+            count = len(self._outgoing)
+        frame = b"[%b]" % b",".join(self._outgoing[:count])
+        del self._outgoing[:count]
+        return frame
+
+    async def _read(self) -> None:
+        why = "the node closed the connection"
+        try:
+            while True:
+                message = await self._socket.receive()
+                self._received_s, self._pauses = self._loop.time(), 0
+                if message.type is WSMsgType.TEXT:
+                    for number, status, body in self._read_frame(message.data):
+                        self._answer(number, status, body)
+                elif message.type is WSMsgType.PING:
+                    await self._socket.pong(message.data)
+                elif message.type is not WSMsgType.PONG:
+                    break
+        except (ConnectionError, ClientError, RuntimeError, ValueError) as error:
+            why = f"the connection broke: {error}"
+        finally:
+            self._end(why)
+
+    def _answer(self, number: int, status: int, body: dict[str, Any]) -> None:
+        asked = self._pending.pop(number, None)
+        if asked is not None:
+            if not asked[0].done():
+                asked[0].set_result(Answer(status, body))
+            else:
+                self._crossed[number] = Answer(status, body)
+            return
+        events = self._events.get(number)
+        if events is None:
+            return
+        if status == EVENT:
+            events.on_event(body)
+        else:
+            del self._events[number]
+            events.on_end(Ended(Answer(status, body)))
+
+    def _end(self, why: str) -> None:
+        """Closes the connection, and fails all pending requests and subscriptions."""
+        if self._lost is not None:
+            return
+        self._lost = NodeLost(f"{self.address}: {why}")
+        # Closing also ends the reader task. The node has `CLOSE_SECONDS` to send its close frame.
+        self._closing = asyncio.create_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
+        if self._watch is not None:
+            self._watch.cancel()
+        asked, self._pending = self._pending, {}
+        for answer, *_ in asked.values():
+            if not answer.done():
+                answer.set_exception(NodeLost(str(self._lost)))
+        events, self._events = self._events, {}
+        for each in events.values():
+            each.on_end(NodeLost(str(self._lost)))
+        if self._on_lost is not None:
+            self._on_lost()
+
+    # Timeouts and detection of a silent node
+
+    def _schedule_check(self) -> None:
+        # Check less often if only subscriptions are open. They have no deadlines and need only pings.
+        self._watch_due_s = self._loop.time() + (CHECK_SECONDS if self._pending else PING_SECONDS)
+        self._watch = self._loop.call_at(self._watch_due_s, self._check_timeouts)
+
+    def _check_timeouts(self) -> None:
+        # `_watch` stays set during the check. Otherwise, sending a `$cancel` would restart the measured silence.
+        if not self._pending and not self._events:
+            self._watch = None
+            return
+        now_s = self._loop.time()
+        if now_s - self._watch_due_s > CHECK_SECONDS and self._pauses < PAUSES_MAX:
+            # The timer is late, so this process was paused. The node may have sent data that is still unread. Treat
+            # the silence as no longer than `PING_SECONDS`, so that the node has time to reply to a ping.
+            self._received_s = max(self._received_s, now_s - PING_SECONDS)
+            self._pauses += 1
+        silent_s = now_s - self._received_s
+        if silent_s >= SILENT_SECONDS:
+            self._end(f"the node has been silent for {silent_s:.0f} s")
+            return
+        for number in [number for number, (_, due_s, *_) in self._pending.items() if due_s <= now_s]:
+            answer, _, undo, is_cancelled = self._pending.pop(number)
+            if not answer.done():
+                answer.set_exception(NodeLost(f"{self.address} did not respond in time"))
+                if not is_cancelled:
+                    self._cancel(number, undo)
+        if silent_s >= PING_SECONDS and self._writing is None:
+            self._writing = asyncio.create_task(self._ping(), name=f"mufakat pings {self.address}")
+        self._schedule_check()
+
+    async def _ping(self) -> None:
+        try:
+            await self._socket.ping()
+        except (ConnectionError, ClientError, RuntimeError) as error:
+            self._end(f"the connection broke: {error}")
+        finally:
+            self._writing = None
+        if self._outgoing or self._large:
+            self._writing = asyncio.create_task(self._write())
+
+
+class WebSocketEvents(Events):
+    def __init__(self, link: WebSocketLink, number: int, on_late: OnLate) -> None:
+        super().__init__(on_late)
+        self._link = link
+        self._number = number
+
+    def allow(self, count: int) -> None:
+        if self._end is None and not self._is_closed:
+            self._link.send_control("$credit", self._number, count=count)
+
+    def close(self) -> list[dict[str, Any]]:
+        if self._end is None and not self._is_closed:
+            self._link.send_control("$cancel", self._number)
+        return super().close()
+
+
+async def open_websocket(
+    session: ClientSession,
+    address: str,
+    headers: Mapping[str, str],
+    node: str = "",
+    *,
+    via: str = "",
+    parse_float: ParseFloat | None = None,
+    on_lost: OnLost | None = None,
+) -> WebSocketLink:
+    """Connects to the node at `address`, such as `http://a:8000`.
+
+    Args:
+        node: the id of another node, to which the node at `address` forwards the connection.
+        via: the id of an intermediate node. Needed if the node at `address` does not know the target `node`.
+        on_lost: called when the connection is lost.
+
+    Raises:
+        Unreachable: the connection failed or timed out.
+        NoWebSocket: the server does not accept WebSockets.
+        WSServerHandshakeError: access was denied with status 401 or 403.
+    """
+    try:
+        async with asyncio.timeout(CONNECT_SECONDS):
+            socket = await session.ws_connect(
+                f"{address}/stream",
+                params={name: value for name, value in (("node", node), ("via", via)) if value},
+                headers=headers,
+                autoping=False,
+                compress=0,
+                max_msg_size=0,
+                timeout=ClientWSTimeout(ws_close=CLOSE_SECONDS),
+            )
+            try:
+                ((_, _, greeting),) = _decode((await socket.receive()).data)
+                return WebSocketLink(address, socket, greeting, parse_float, on_lost)
+            except BaseException:
+                await socket.close()
+                raise
+    except WSServerHandshakeError as error:
+        if error.status in (401, 403):
+            raise
+        if error.status in TEMPORARY_STATUSES:
+            raise Unreachable(f"{address} responded with status {error.status}") from error
+        raise NoWebSocket(f"{address} rejected the WebSocket with status {error.status}") from error
+    except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError, KeyError) as error:
+        raise Unreachable(f"{address}: {why(error)}") from error

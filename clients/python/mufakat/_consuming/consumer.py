@@ -1,0 +1,325 @@
+"""Receives the messages of one queue, and extends their visibility timeout until they are settled."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from collections import deque
+from collections.abc import Mapping
+from functools import partial
+from math import inf
+from typing import Any
+from weakref import WeakSet
+
+import msgspec
+
+from .._client_base import ClientBase, Holder
+from .._connection.calls import Calls
+from .._connection.link import deliveries_in
+from .._connection.subscription import Subscription
+from .._isolation import Isolation
+from .._values import as_type
+from ..backoff import Backoff
+from .message import RETRY, Message
+
+#: Fraction of the visibility timeout after which a message is extended.
+EXTENDED_SHARE = 1 / 3
+#: A delivery does not report the queue's visibility timeout, but an extension does. So a consumer that follows the
+#: queue extends each message within this time, and checks at this interval whether further extensions are due.
+FOLLOW_SECONDS = 0.1
+#: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
+EXTENDED_MAX = 500
+#: Warn after `Consumer.next` has blocked this long because the program has not settled its earlier messages.
+FORGOTTEN_SECONDS = 10.0
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class Consumer(Holder):
+    """One subscription to a queue, and the messages that it has delivered.
+
+    If `visibility` or `retry` is None, the queue's setting applies.
+    """
+
+    def __init__(
+        self, client: ClientBase, queue: str, visibility: float | None, concurrency: int,
+        retry: Backoff | None = RETRY,
+    ) -> None:  # fmt: skip
+        self.retry = retry
+        self.client = client
+        #: Sends requests. The client replaces its `calls` in a new event loop or after a fork; this is the original.
+        self.calls: Calls = client.calls
+        self.isolation: Isolation = client.isolation
+        self._queue = queue
+        self.visibility = visibility
+        self._concurrency = concurrency
+        #: True if the node pushes messages. Otherwise each `take` sends a request.
+        self.is_subscribed: bool = concurrency > 0
+        #: Received messages that the program has not taken yet.
+        self._waiting: deque[Message[Any]] = deque()
+        #: Messages that the program has taken.
+        self.working: WeakSet[Message[Any]] = WeakSet()
+        #: Number of unsettled messages in `_waiting` and `working`.
+        self._count = 0
+        #: Maximum number of messages to request at once. When a suspect arrives, the buffered messages are requeued
+        #: and this limit drops to 1. It grows by 1 per taken message, so that a further suspect requeues only a few.
+        self._window = sys.maxsize
+        #: Number of further messages that the consumer has room for, but has not requested because of `_window`.
+        self._withheld = 0
+        #: True if the latest message was requested from inside the handler of another message.
+        self.is_nested: bool = False
+        self._has_hinted = self._is_closed = False
+        #: True while the program is waiting for the next message, which then bypasses the buffer.
+        self._is_awaited = False
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        body = {"queue": queue, "visibility": visibility, "consumer": client.name}
+        self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._credit, self.on_late)
+        client.holders[self] = None
+        if self.is_subscribed:
+            self.isolation.members[self] = None
+
+    async def next(self, kind: Any) -> Message[Any]:
+        """Returns the next message. Messages whose payload is not of type `kind` become dead letters."""
+        if self._count < self._concurrency or self._has_hinted:
+            return await self._next(kind)
+        hint = self._loop.call_later(FORGOTTEN_SECONDS, self._hint)
+        try:
+            return await self._next(kind)
+        finally:
+            hint.cancel()
+
+    async def _next(self, kind: Any) -> Message[Any]:
+        while True:
+            self.is_nested = self.isolation.is_in_handler
+            receive = self._wait if self.is_nested else partial(self.isolation.receive, self._wait)
+            message = self._waiting.popleft() if self._waiting else await receive()
+            if message is None or message.lost:
+                continue
+            mismatch = _convert_payload(message, kind)
+            if mismatch is not None:
+                await message.reject(reason=mismatch)
+            elif self.is_nested and self.isolation.is_in_handler:
+                # Check `is_in_handler` again, because the outer handler may have ended during the wait.
+                return self._begin(message)
+            elif self.isolation.is_active:
+                self._return(message)
+                self.pause()
+            elif not self._begin(message).is_suspect or await self._isolate(message):
+                await self._unmark_others(message)
+                if not message.lost:
+                    return message
+
+    async def _unmark_others(self, message: Message[Any]) -> None:
+        """Ensures that a crash by this message does not count against the last attempt of another message."""
+        try:
+            await self.isolation.last_attempt.before_start(message, marks=False)
+        except BaseException:
+            self._return(message)
+            raise
+
+    async def _isolate(self, suspect: Message[Any]) -> bool:
+        """Waits until the suspect can run alone. Returns False if it was cancelled or requeued in the meantime."""
+        self.is_nested = False
+        try:
+            await self.isolation.prepare(suspect, suspect.renew)
+        except BaseException:
+            self._return(suspect)
+            raise
+        return not suspect.lost
+
+    async def _wait(self) -> Message[Any]:
+        self._is_awaited = True
+        try:
+            return self._receive(await self._subscription.next())
+        finally:
+            self._is_awaited = False
+
+    async def take(self, kind: Any, count: int, wait: float) -> list[Message[Any]]:
+        """Returns up to `count` messages. Messages whose payload is not of type `kind` become dead letters."""
+        until_s = self._loop.time() + wait
+        while True:
+            # Cap the remaining time at `wait`. A rounding error could make it exceed the node's maximum wait.
+            messages = await self._take(count, min(wait, max(until_s - self._loop.time(), 0.0)))
+            fitting = []
+            for message in messages:
+                mismatch = _convert_payload(message, kind)
+                if mismatch is None:
+                    fitting.append(message)
+                else:
+                    # Reject in the background: a cancellation during an await would lose the other messages.
+                    self.client.background.start(message.reject(reason=mismatch), f"mufakat rejects {message!r}")
+            if fitting or not messages:
+                return [*map(self._begin, fitting)]
+
+    async def take_to_run(self, count: int, wait: float) -> list[Message[Any]]:
+        """Like `take`, for a framework that runs each message separately.
+
+        A suspect message is returned alone. While a suspect is running, this call may block longer than `wait`.
+        """
+        self.isolation.members[self] = None
+        messages = await self.isolation.receive(lambda: self.take(Any, min(count, self._window), wait)) or []
+        suspects = [message for message in messages if message.is_suspect]
+        kept = [] if self.isolation.is_active else suspects[:1] or messages
+        if kept is not messages:
+            for message in messages:
+                if message not in kept:
+                    self._return(message)
+            if kept and not await self._isolate(kept[0]):
+                return []
+        for message in kept:
+            message.is_entered = True
+        return kept
+
+    async def _take(self, count: int, wait: float) -> list[Message[Any]]:
+        def undo(answer: Mapping[str, Any] | None) -> None:
+            for delivery in deliveries_in(answer or {}):
+                self.on_late({"data": delivery})
+
+        body = {"queue": self._queue, "visibility": self.visibility, "consumer": self.client.name}
+        body |= {"wait": wait, "max": count}
+        # No idempotency key is needed: the node requeues the messages if the caller has disconnected.
+        answer = await self.client.calls.ask("queue.deq", body, changes=False, wait=wait, undo=undo)
+        return [self._receive({"data": delivery}) for delivery in deliveries_in(answer)]
+
+    def close(self) -> None:
+        """Unsubscribes and requeues the buffered messages. Messages in progress are still extended."""
+        self._is_closed = True
+        self.pause()
+        self._stop_timer_if_finished()
+
+    def pause(self) -> None:
+        """Requeues the buffered messages, and receives no more until the program requests the next one."""
+        self._window = 1
+        self._waiting.extend(map(self._receive, self._subscription.close()))
+        while self._waiting:
+            self._return(self._waiting.popleft())
+
+    def on_ended(self) -> None:
+        self._count -= 1
+        self._subscription.allow(1)
+        self._stop_timer_if_finished()
+
+    def on_forgotten(self) -> None:
+        """Called when an unsettled message is garbage-collected. It is redelivered after its visibility timeout."""
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self.on_ended)
+
+    def on_late(self, event: Mapping[str, Any]) -> None:
+        self._return(self._receive(event))
+
+    def on_closed(self) -> None:
+        self.close()
+
+    def on_lost(self) -> None:
+        if not self.calls.nodes.is_closed:
+            # A connection was lost. Extend the messages now, before the node requeues them. `call_soon` lets
+            # messages that have just arrived reach the program first, so that they are extended too.
+            self._loop.call_soon(self._extend_all)
+            return
+        # The client was closed, so the messages can no longer be extended.
+        for message in tuple(self.working):
+            message.on_lost(is_closed=True)
+
+    def _receive(self, event: Mapping[str, Any]) -> Message[Any]:
+        self._count += 1
+        return Message[Any](self, event["data"], event["data"]["payload"])
+
+    def _return(self, message: Message[Any]) -> None:
+        self.isolation.returning.add(self.client.background.start(message.give_back(), "mufakat returns a message"))
+
+    def _hint(self) -> None:
+        is_entered = any(message.is_entered for message in self.working if not message.has_ended)
+        if self._capacity() or is_entered or self.isolation.is_active:
+            return
+        self._has_hinted = True
+        logger.warning(
+            "the consumer of %r is blocked by its %d unacknowledged message(s): handle each message in "
+            "`with message` or `async with message`, or call its `ack`",
+            self._queue,
+            self._count,
+        )
+
+    def _capacity(self) -> int:
+        return max(self._concurrency - self._count, 0)
+
+    def _credit(self) -> int:
+        """Returns the number of messages that a node may push on a new subscription. It is at most `_window`."""
+        capacity = self._capacity()
+        self._withheld = max(capacity - self._window, 0)
+        return capacity - self._withheld
+
+    def _begin(self, message: Message[Any]) -> Message[Any]:
+        self.working.add(message)
+        self._window += 1
+        if self._withheld and (self.is_nested or not message.is_suspect):
+            self._withheld -= 1
+            self._subscription.allow(1)
+        if self._timer is None:
+            self._extend_later()
+        return message
+
+    def _extend_later(self) -> None:
+        if self.visibility is None:
+            self._timer = self._loop.call_later(FOLLOW_SECONDS, partial(self._extend_all, only_due=True))
+        else:
+            self._timer = self._loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
+
+    def _extend_all(self, *, only_due: bool = False) -> None:
+        """Extends the visibility timeout of all buffered messages and all messages in progress."""
+        self._end_timer()
+        if self.calls.nodes.is_closed:
+            return
+        if not self._is_awaited:
+            self._waiting.extend(map(self._receive, self._subscription.drain()))
+        kept = [each for each in (*self.working, *self._waiting) if each.is_held]
+        now_s = self._loop.time()
+        if due := [each for each in kept if not only_due or each.renew_at_s <= now_s]:
+            for each in due:
+                each.renew_at_s = inf
+            self.client.background.start(self._extend(due), f"mufakat extends messages of {self._queue!r}")
+        if kept or (self._takes_more and not self._is_awaited):
+            # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
+            self._extend_later()
+
+    @property
+    def _takes_more(self) -> bool:
+        """True if the node may still push messages."""
+        return self.is_subscribed and not self._is_closed
+
+    def _stop_timer_if_finished(self) -> None:
+        """Cancels the timer of a finished consumer. Otherwise the timer could keep it in memory for hours."""
+        if not self._count and not self._takes_more:
+            self._end_timer()
+
+    def _end_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    async def _extend(self, messages: list[Message[Any]]) -> None:
+        errors: list[BaseException] = []
+        for first in range(0, len(messages), EXTENDED_MAX):
+            batch = (each for each in messages[first : first + EXTENDED_MAX] if each.is_held)
+            ends = await asyncio.gather(*(self._renew(each) for each in batch), return_exceptions=True)
+            errors += filter(None, ends)
+        if errors:
+            raise errors[0]
+
+    async def _renew(self, message: Message[Any]) -> None:
+        began_s = self._loop.time()
+        try:
+            await message.renew()
+        finally:
+            message.renew_at_s = began_s + (message.visibility or 0.0) * EXTENDED_SHARE
+
+
+def _convert_payload(message: Message[Any], kind: Any) -> str | None:
+    """Converts the payload to `kind`. Returns None on success, otherwise the reason for rejecting the message."""
+    try:
+        message.payload = as_type(message.payload, kind)
+        return None
+    except msgspec.ValidationError as error:
+        logger.error("%r does not match the type %s, and becomes a dead letter: %s", message, kind, error)
+        return f"the payload does not match the type {kind}: {error}"

@@ -1,0 +1,323 @@
+"""A delivered message, and the requests that settle or extend it. `messages` describes its life cycle."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from types import TracebackType
+from typing import Any, Generic, Protocol, TypeVar
+
+from .._arguments import seconds, several, text
+from .._client_base import ClientBase
+from .._isolation import Isolation
+from .._tasks import Body, is_stopped_by
+from ..backoff import Backoff
+from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
+
+#: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
+END_SECONDS = 2.0
+#: The visibility timeout of a queue whose settings are unchanged.
+VISIBILITY_SECONDS = 30.0
+#: Delay before a message is redelivered after its handler failed.
+RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
+#: Request fields that nodes of older releases reject. `unseen` tells the node not to count a delivery as an attempt.
+#: `consumed` ties a message to this connection: if the process dies, it is requeued before its visibility timeout.
+LATER_FIELDS = frozenset({"unseen", "consumed", "reason", "last_attempt"})
+#: Maximum length of a failure reason, in characters.
+REASON_MAX = 1_000
+#: The start of a shortened traceback gets this many characters, even if the exception has a long message.
+_TRACEBACK_START_MIN = 200
+_OMITTED_FRAMES = "\n  ...\n"
+
+Payload = TypeVar("Payload")
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """A message that has not been sent yet. `Queue.draft` creates one."""
+
+    body: Mapping[str, Any]
+
+
+@dataclass(slots=True)
+class Settling:
+    """An ack, nack or reject, and its progress."""
+
+    operation: str
+    #: The follow-up messages of an ack.
+    then: object
+    #: True if the cluster has answered that the request had no effect.
+    has_failed: bool = False
+    #: Repeats the request in the background after its caller got an error or was cancelled.
+    retrying: asyncio.Task[Any] | None = None
+    #: The temporary error that prevented an ack with follow-up messages.
+    obstacle: str = ""
+
+
+class Receiver(Protocol):
+    """The consumer that received a message."""
+
+    client: ClientBase
+    isolation: Isolation
+    is_subscribed: bool
+    visibility: float | None
+    retry: Backoff | None
+
+    def on_ended(self) -> None: ...
+
+    def on_forgotten(self) -> None: ...
+
+
+class Message(Generic[Payload]):
+    """A delivered message. `async with` acknowledges it when the body succeeds. If the body raises, the message is
+    redelivered later and the error propagates.
+
+    Attributes:
+        id: the message id, which is the same in each delivery.
+        payload: the value that was sent.
+        delivery: the number of deliveries, including this one.
+        queue: the name of its queue.
+        headers: the headers that were sent with the payload.
+    """
+
+    def __init__(self, consumer: Receiver, told: Mapping[str, Any], payload: Payload) -> None:
+        self.id: str = str(told["msg_id"])
+        self.payload = payload
+        self.delivery: int = int(told["delivery"])
+        self.queue: str = str(told["queue"])
+        self.headers: Mapping[str, Any] = told.get("headers", {})
+        self._receipt = str(told["receipt"])
+        #: True if earlier deliveries were never settled, so this message may be crashing its consumers.
+        self.is_suspect: bool = "suspect" in told
+        self._consumer = consumer
+        self._has_ended = False
+        self._lost = False
+        #: True while the consumer extends the message and counts it towards its concurrency.
+        self.is_held: bool = True
+        #: The visibility timeout. If the queue's setting applies, it is None until the first extension.
+        self.visibility: float | None = consumer.visibility
+        #: The event loop time of the next extension. Used only if the queue's visibility timeout applies.
+        self.renew_at_s: float = 0.0
+        #: The state that the cluster reported after a nack, such as `delayed` or `dead`. Empty if unknown.
+        self.state_after_nack: str = ""
+        #: The latest request to settle the message.
+        self._settling: Settling | None = None
+        self._body: Body | None = None
+        #: True once the program has entered a `with` block that will settle the message.
+        self.is_entered: bool = False
+
+    def __repr__(self) -> str:
+        return f"<Message {self.id} of {self.queue!r}, delivery {self.delivery}>"
+
+    @property
+    def has_ended(self) -> bool:
+        """True once the program has settled the message by ack, nack or reject."""
+        return self._has_ended
+
+    @property
+    def lost(self) -> bool:
+        """True if the message was cancelled, or was requeued so that another consumer may have it."""
+        return self._lost
+
+    async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
+        """Acknowledges the message. Returns False if it had already been cancelled, or requeued for redelivery.
+
+        Args:
+            then: follow-up messages. They are sent atomically with the acknowledgement.
+
+        Raises:
+            Overloaded, Unavailable: with `then`, nothing was done, for example because the next queue is full. Call
+                `ack` again, or `nack`. Otherwise the message is requeued at the end of its `with` block, or without
+                such a block after one visibility timeout. Without `then`, see `OutcomeUnknown`.
+            OutcomeUnknown: the client repeats the request in the background, until you call `nack` or `reject`.
+        """
+        drafts = [draft.body for draft in several(then, "then")]
+        return await self._end("queue.ack", {"then": drafts} if drafts else {})
+
+    async def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
+        """Requeues the message for redelivery after `delay` seconds. With 0, the queue's `retry_delay` applies.
+        `reason` is stored for operators."""
+        return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_reason_field(reason)})
+
+    async def give_back(self) -> bool:
+        """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
+        return await self._end("queue.nack", {"unseen": True})
+
+    async def reject(self, *, reason: str | None = None) -> bool:
+        """Moves the message to the dead letters. `reason` is stored with it."""
+        return await self._end("queue.reject", _reason_field(reason))
+
+    def on_entered(self) -> None:
+        """Called at the start of a `with`, by the task or thread that runs its body."""
+        self._consumer.isolation.enter(self)
+
+    async def __aenter__(self) -> Message[Payload]:
+        self._body = Body()
+        self.on_entered()
+        if self._lost:
+            self._body.stop()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        assert self._body is not None, "`__aenter__` was called"
+        is_stopped = self._body.end(error)
+        if not self._has_ended and not self._lost:
+            await self.end_by(error)
+        # If the message was lost, `on_lost` has cancelled the `with` block. Returning True hides that cancellation.
+        return is_stopped
+
+    async def end_by(self, error: BaseException | None) -> None:
+        """Settles the message according to the error that ended its handler. None means success."""
+        if error is None:
+            # A plain ack would lose the follow-up messages that the handler could not send.
+            obstacle = self._settling and self._settling.obstacle
+            end = self._fail(obstacle) if obstacle else self.ack()
+        elif isinstance(error, Exception | asyncio.CancelledError) and not is_stopped_by(error):
+            end = self._fail(reason_of(error))
+        else:
+            # A shutdown is not a failure, so other consumers may get the message without a delay.
+            end = self.nack()
+        await self._consumer.client.see_through(end, END_SECONDS)
+
+    async def _fail(self, reason: str) -> bool:
+        retry = self._consumer.retry
+        if retry is not None and retry.is_last(self.delivery):
+            return await self.reject(reason=reason)
+        return await self.nack(0.0 if retry is None else retry.delay(self.delivery), reason=reason)
+
+    def __del__(self) -> None:
+        if self.is_held:
+            self._consumer.on_forgotten()
+
+    def _release(self) -> None:
+        if self.is_held:
+            self.is_held = False
+            self._consumer.on_ended()
+
+    async def _end(self, operation: str, more: Mapping[str, Any]) -> bool:
+        then, earlier = more.get("then"), self._settling
+        if self._has_ended and earlier is not None:
+            if operation == earlier.operation and then in (None, earlier.then):
+                if earlier.then and earlier.retrying is not None:
+                    return await self._result_of(earlier.retrying)
+                return not earlier.has_failed and not self._lost
+            # Only an unanswered request can be replaced. If it has taken effect, the cluster rejects the new one.
+            if earlier.retrying is None or not earlier.retrying.cancel():
+                return False
+        self._has_ended = True
+        if self._lost:
+            return False
+        settling = self._settling = Settling(operation, then)
+        # The message stays unsettled if its follow-up messages are rejected, so hold it until the response arrives.
+        if not then:
+            self._release()
+        body = {"msg_id": self.id, "receipt": self._receipt, **more}
+        client = self._consumer.client
+        try:
+            answer = await _ask_compatibly(client.calls.ask, operation, body)
+        except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown) as error:
+            if then and isinstance(error, Unavailable | Overloaded):
+                self._has_ended, settling.obstacle = False, reason_of(error)
+                asyncio.get_running_loop().call_later(self.visibility or VISIBILITY_SECONDS, self._give_up, settling)
+            else:
+                # Retry in the background. Otherwise another consumer would repeat the work.
+                retrying = _ask_compatibly(client.calls.ask_until_answered, operation, body)
+                settling.retrying = client.background.start(retrying, f"mufakat retries settling {self!r}")
+            raise
+        except Exception:
+            # The request was rejected or could not be encoded. The program may retry only an `ack(then=...)`.
+            self._has_ended, settling.has_failed = not then, True
+            raise
+        finally:
+            if self._has_ended:
+                self._release()
+        if "warning" in answer:
+            logger.warning("follow-up messages of %r: %s", self, answer["warning"])
+        self.state_after_nack = answer.get("state", "")
+        settling.has_failed = not answer["ok"]
+        return not settling.has_failed
+
+    async def _result_of(self, retrying: asyncio.Task[Any]) -> bool:
+        """Waits for an ack that is repeated in the background, and returns True if it has succeeded."""
+        await asyncio.wait({retrying}, timeout=self._consumer.client.calls.seconds)
+        if not retrying.done() or retrying.cancelled() or not retrying.result():
+            raise OutcomeUnknown("The outcome of `queue.ack` is still unknown.", reason="outcome_unknown")
+        return bool(retrying.result()["ok"])
+
+    def _give_up(self, settling: Settling) -> None:
+        """Requeues the message if the program has ignored its failed ack. It would otherwise block its consumer."""
+        if settling is self._settling and not self.is_entered and not self._lost:
+            self._consumer.client.background.start(self._fail(settling.obstacle), f"mufakat requeues {self!r}")
+
+    async def extend(self, visibility: float) -> None:
+        """Hides the message for another `visibility` seconds. Consumers call this automatically."""
+        await self._extend({"visibility": seconds(visibility, "visibility")})
+
+    async def renew(self, *, last_attempt: bool | None = None) -> None:
+        """Restarts the consumer's visibility timeout. `_last_attempt` explains the argument."""
+        fields = {"visibility": self._consumer.visibility, "last_attempt": last_attempt}
+        answer = await self._extend({name: value for name, value in fields.items() if value is not None})
+        if "expires_in_s" in answer:
+            self.visibility = float(answer["expires_in_s"])
+
+    async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        body = {"msg_id": self.id, "receipt": self._receipt, **fields}
+        if self._consumer.is_subscribed:
+            body["consumed"] = True
+        answer = await _ask_compatibly(partial(self._consumer.client.calls.ask, changes=False), "queue.extend", body)
+        if not answer["ok"]:
+            self.on_lost()
+        return answer
+
+    def on_lost(self, *, is_closed: bool = False) -> None:
+        """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
+        if not self._has_ended and not self._lost:
+            self._lost = True
+            # Let the consumer receive another message now, and not only when this object is garbage-collected.
+            self._release()
+            # A handler that closes the client itself must not be cancelled during that call.
+            if self._body is not None and not (is_closed and self._body.is_current_task):
+                self._body.stop()
+
+
+def reason_of(error: BaseException) -> str:
+    return _without_surrogates(f"{type(error).__name__}: {error}")
+
+
+def _without_surrogates(reason: str) -> str:
+    """Surrogates are not valid UTF-8. A file name in an error may contain them."""
+    return reason.encode("utf-8", "replace").decode()
+
+
+def _reason_field(reason: str | None) -> dict[str, str]:
+    return {} if reason is None else {"reason": _shortened(_without_surrogates(text(reason, "reason")))}
+
+
+def _shortened(reason: str) -> str:
+    """Cuts a reason to `REASON_MAX`. A traceback loses frames first, because its exception follows the last frame."""
+    last_frame = reason.rpartition('  File "')[0].rfind("\n") + 1
+    start, end = reason[:last_frame], reason[last_frame:]
+    room = max(_TRACEBACK_START_MIN, REASON_MAX - len(end))
+    if len(start) > room:
+        start = start[: room - len(_OMITTED_FRAMES)].rsplit("\n", 1)[0] + _OMITTED_FRAMES
+    return (start + end)[:REASON_MAX]
+
+
+async def _ask_compatibly(
+    ask: Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]], operation: str, body: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Sends a request. If an older node rejects it, sends it again without `LATER_FIELDS`."""
+    try:
+        return await ask(operation, body)
+    except Refused as error:
+        known = {name: value for name, value in body.items() if name not in LATER_FIELDS}
+        if error.reason != "bad_request" or known == body:
+            raise
+        return await ask(operation, known)

@@ -1,0 +1,144 @@
+"""The cache API of `mufakat.sync`."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, ParamSpec, TypeVar, cast, overload
+
+from .. import caches
+from .._arguments import several
+from .._caching.key_templates import CallKey, KeyTemplate
+from .._threads import Portal
+from .._values import computed, returned_by
+from ..caches import LEASE_SECONDS, Change, check_kept
+
+Value = TypeVar("Value")
+Arguments = ParamSpec("Arguments")
+
+
+class Cache:
+    """The cache, or the keys under one prefix; see `mufakat.Cache`."""
+
+    def __init__(self, portal: Portal, cache: caches.Cache) -> None:
+        self._portal = portal
+        self._cache = cache
+
+    @overload
+    def get(self, key: str) -> Any: ...
+
+    @overload
+    def get(self, key: str, *, type: type[Value]) -> Value | None: ...
+
+    def get(self, key: str, *, type: Any = Any) -> Any:
+        """Returns the value, or None if the key is absent."""
+        return self._portal.run(self._cache.get(key, type=type))
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Returns a dict of the keys that exist and their values."""
+        return self._portal.run(self._cache.get_many([*several(keys, "keys")]))
+
+    def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        if_version: int | None = None,
+    ) -> int:
+        """Writes a value and returns its version. After this call, no node serves the previous value."""
+        return self._portal.run(self._cache.put(key, value, ttl=ttl, tags=tags, if_version=if_version))
+
+    def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()) -> None:
+        """Writes several values, given as a mapping from key to value."""
+        self._portal.run(self._cache.put_many(values, ttl=ttl, tags=tags))
+
+    def commit(
+        self,
+        values: Mapping[str, Any] | None = None,
+        *,
+        delete: Iterable[str] = (),
+        if_versions: Mapping[str, int] | None = None,
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+    ) -> int:
+        """Writes `values` and deletes the keys in `delete` atomically. Returns the version of the written values."""
+        removed = [*several(delete, "delete")]
+        return self._portal.run(
+            self._cache.commit(values, delete=removed, if_versions=if_versions, ttl=ttl, tags=tags)
+        )
+
+    def delete_many(self, keys: Iterable[str]) -> None:
+        """Deletes several keys. The deletions are not atomic."""
+        self._portal.run(self._cache.delete_many([*several(keys, "keys")]))
+
+    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+        """Deletes a key. Returns False if the key was absent."""
+        return self._portal.run(self._cache.delete(key, if_version=if_version))
+
+    def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+        """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
+        return self._portal.run(self._cache.incr(key, by, ttl=ttl))
+
+    def invalidate(self, tag: str) -> int:
+        """Deletes all values with this tag, even outside this object's key prefix. Returns their number."""
+        return self._portal.run(self._cache.invalidate(tag))
+
+    def get_or_set(
+        self,
+        key: str,
+        load: Callable[[str], Value],
+        *,
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        type: Any = Any,
+        lease: float = LEASE_SECONDS,
+        required: bool = False,
+    ) -> Value:
+        """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
+        kind = returned_by(load) if type is Any else type
+        return self._get_or_set(CallKey(key), load, kind, ttl=ttl, tags=tags, lease=lease, required=required)
+
+    def _get_or_set(
+        self, key: CallKey, load: Callable[[str], Value], kind: Any, *, required: bool, **how: Any
+    ) -> Value:
+        if self._portal.is_stopped and not required:
+            # The client is closed, so compute the value without caching it, as if the cluster were unavailable.
+            return cast(Value, computed(load(key.name), kind).value)
+        return self._portal.run_with(
+            lambda ask: self._cache._get_or_set(key, ask, kind, required=required, **how), load
+        )
+
+    def cached(
+        self,
+        *,
+        key: str,
+        ttl: float | None = None,
+        tags: Sequence[str] = (),
+        type: Any = Any,
+        lease: float = LEASE_SECONDS,
+        required: bool = False,
+    ) -> Callable[[Callable[Arguments, Value]], Callable[Arguments, Value]]:
+        """Returns a decorator that caches the results of a function."""
+        check_kept(ttl, tags, lease)
+        how: dict[str, Any] = {"ttl": ttl, "tags": tags, "lease": lease, "required": required}
+
+        def decorate(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
+            template = KeyTemplate(function, key, prefix=self._cache._prefix)
+
+            @functools.wraps(function)
+            def call(*args: Arguments.args, **options: Arguments.kwargs) -> Value:
+                kind = returned_by(function) if type is Any else type
+                name = template.key_of(args, options)
+                if name is None:
+                    return cast(Value, computed(function(*args, **options), kind).value)
+                return self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
+
+            return call
+
+        return decorate
+
+    def watch(self, key: str | None = None, *, since: str | None = None) -> Iterator[Change]:
+        """Yields future changes of one key, or of all keys under the prefix."""
+        return self._portal.each(self._cache.watch(key, since=since))

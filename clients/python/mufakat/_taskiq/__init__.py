@@ -1,0 +1,1 @@
+"""The parts of the taskiq broker, `mufakat.taskiq`."""

@@ -1,0 +1,459 @@
+"""The `mufakat lock` commands. `mufakat_cli.lock.running` implements `lock run`.
+
+After `lock acquire` exits, the lock stays held until it expires or is released. By default, each `acquire` uses a
+new owner name, so even two scripts of the same user and host exclude each other. A "hold" is one grant of a lock.
+"""
+
+import asyncio
+import getpass
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from secrets import token_hex
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ..advice import suggest
+from ..commands import ServiceCommands
+from ..connection import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
+from ..errors import CommandFailed, Conflict, NoCluster, NotFound
+from ..output import NONE, draw, note, print_table, seconds, visible
+from ..values import Seconds, command_of
+from .periods import Period, period_of
+from .wait_graph import WaitGraph, deadlock
+
+if TYPE_CHECKING:
+    from mufakat import Client, Lock
+
+#: The largest value of `--wait` that the cluster allows.
+WAIT_SECONDS_MAX = 3600.0
+#: Timeout for releasing the lock after Ctrl-C.
+RELEASE_SECONDS = 2.0
+
+_OWNER = "The owner of the hold. Makes TOKEN optional."
+_PERIOD_START = click.option(
+    "--period-start",
+    metavar="HH:MM",
+    help="Start time of a day, week or month, such as 12:00 for a job near midnight. For an hour, use :MM.",
+)
+
+
+def _with_slots(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds the options for a lock with slots (a semaphore)."""
+    take = click.option("--take", type=click.IntRange(1), default=1, help="Number of slots to take. Default: 1.")
+    slots = click.option(
+        "--slots", type=click.IntRange(1), help="Number of slots (a semaphore). All callers must agree on it."
+    )
+    return slots(take(command))
+
+
+@click.group("lock", cls=ServiceCommands)
+def command() -> None:
+    """Acquire, release and inspect locks.
+
+    To hold a lock only while a command runs, use `mufakat lock run`.
+    """
+
+
+@command.command("acquire")
+@click.argument("key")
+@click.option("--ttl", type=Seconds(above=True), help="Time until the lock expires.")
+@click.option(
+    "--wait",
+    type=Seconds(most=WAIT_SECONDS_MAX),
+    default=0.0,
+    help="Time to wait if the lock is held. Default: do not wait.",
+)
+@click.option("--shared", is_flag=True, help="Shared mode: other shared holders are allowed.")
+@_with_slots
+@click.option("--owner", metavar="NAME", help="Owner name. Default: a new name for each call.")
+@click.option("--period", help="Like `run --once`: fail if the lock was released with --done in this period.")
+@_PERIOD_START
+@with_cluster_and_json
+def acquire_command(
+    cluster: Cluster,
+    key: str,
+    ttl: float | None,
+    wait: float,
+    *,
+    shared: bool,
+    slots: int | None,
+    take: int,
+    owner: str | None,
+    period: str | None,
+    period_start: str | None,
+) -> None:
+    """Acquire the lock KEY and print its fencing token.
+
+    The lock is not renewed. It is held for --ttl seconds, or without --ttl until it is released. Exit code 3 means
+    that another owner holds the lock, or that it was already released with --done in this --period.
+    """
+    name = f"{_me()}:{token_hex(3)}" if owner is None else owner
+    fields: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
+    if ttl is not None:
+        fields["ttl"] = ttl
+    once = period_of(period, period_start)
+    if slots is not None or take > 1:
+        fields |= {"slots": slots, "take": take}
+    # Ctrl-C is ignored once the lock is granted. Restore the current SIGINT handler when this command ends.
+    click.get_current_context().call_on_close(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
+
+    def print_response(response: Mapping[str, Any]) -> None:
+        cluster.print_response(response, lambda: click.echo(response["token"]))
+
+    response = cluster.run(lambda client: _take(client, fields, wait, once, print_response))
+    if not response["ok"]:
+        if response["reason"] == "not_held":
+            raise CommandFailed(f"`{key}` was granted, but the hold has already ended.", response)
+        if response["reason"] == "done" and once is not None:
+            unusual = cluster.run(partial(once.explain_skip, key=key))
+            raise Conflict(unusual or f"`{key}` is already marked as done for {once.name}.", response)
+        raise Conflict(f"`{key}` is held by {_holders(response)}.", response)
+    if not cluster.is_json:
+        until = f"for {seconds(ttl)}, or until" if ttl else "until"
+        note(f"{name} holds `{key}` {until} you call {suggest('lock', 'release', key, str(response['token']))}.")
+
+
+@command.command("release")
+@click.argument("key")
+@click.argument("token", type=int, required=False)
+@click.option("--owner", metavar="NAME", help=_OWNER)
+@click.option("--done", is_flag=True, help="Mark the --period of this hold as done.")
+@with_cluster_and_json
+def release_command(cluster: Cluster, key: str, token: int | None, owner: str | None, *, done: bool) -> None:
+    """Release the lock KEY.
+
+    TOKEN is the token that `acquire` printed. It is optional with --owner. Exit code 5 means that you no longer
+    hold the lock. Exit code 3 means that another owner holds it.
+    """
+    owner, token = _hold(cluster, key, token, owner)
+    response = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
+    if not response["ok"]:
+        raise NotFound(f"{owner} does not hold `{key}`.", response)
+    cluster.print_response(response, lambda: note(f"`{key}` is no longer held by {owner}."))
+
+
+@command.command("renew")
+@click.argument("key")
+@click.argument("token", type=int, required=False)
+@click.option("--ttl", type=Seconds(above=True), required=True, help="New TTL, counted from now.")
+@click.option("--owner", metavar="NAME", help=_OWNER)
+@with_cluster_and_json
+def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, owner: str | None) -> None:
+    """Make the lock KEY expire --ttl seconds from now. TOKEN, --owner and the exit codes are as for `release`."""
+    owner, token = _hold(cluster, key, token, owner)
+    response = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
+    if not response["ok"]:
+        raise NotFound(f"{owner} does not hold `{key}`.", response)
+    cluster.print_response(response, lambda: note(f"{owner} holds `{key}` for {seconds(response['expires_in_s'])}."))
+
+
+@command.command("status")
+@click.argument("key")
+@with_cluster_and_json
+def status_command(cluster: Cluster, key: str) -> None:
+    """Show the holders and the waiters of the lock KEY."""
+    response = cluster.read("lock.status", key=key)
+
+    def show() -> None:
+        period = response.get("done_period")
+        # Check for waiters too. A lock without a holder may be reserved for a waiter that needs several locks.
+        if not response["held"] and not response["waiters"]:
+            click.echo(visible(f"free, and done for {period}") if period else "free")
+            return
+        rows = [
+            ("holds", each["owner"], _mode(each), each["token"], seconds(each["expires_in_s"]), each["node"])
+            for each in response["holders"]
+        ]
+        rows += [
+            ("waits", each["owner"], _mode(each), NONE, seconds(each["deadline_in_s"]), each["node"])
+            for each in response["waiters"]
+        ]
+        print_table(("", "OWNER", "MODE", "TOKEN", "TIME LEFT", "NODE"), rows)
+
+    cluster.print_response(response, show)
+
+
+@command.command("list")
+@click.option("--prefix", default="", help="Only keys with this prefix.")
+@click.option("--contains", metavar="TEXT", help="Only keys that contain this text.")
+@click.option("--sort", type=click.Choice(("waiting",)), help="Only locks with waiters, most waiters first.")
+@click.option("--after", metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@with_cluster_and_json
+def list_command(
+    cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
+) -> None:
+    """List the locks that are held."""
+    response = cluster.read_pages(
+        "lock.list", "locks", limit, prefix=prefix, contains=contains, sort=sort, after=after
+    )
+
+    def show() -> None:
+        rows = []
+        for lock in response["locks"]:
+            first = lock["holders"][0]
+            more = f" and {lock['holder_count'] - 1} more" if lock["holder_count"] > 1 else ""
+            left = seconds(first["expires_in_s"])
+            rows.append(
+                (lock["key"], first["owner"] + more, _mode(first), first["token"], left, lock["queue_length"])
+            )
+        print_table(("KEY", "OWNER", "MODE", "TOKEN", "TIME LEFT", "WAITING"), rows)
+
+    cluster.print_response(response, show)
+
+
+@command.command("graph")
+@click.argument("key", required=False)
+@click.option("--owner", metavar="NAME", help="Only the locks related to this owner.")
+@click.option("--after", metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=click.IntRange(1, PAGE_MAX), default=100, show_default=True, help="Maximum locks.")
+@with_cluster_and_json
+def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: str | None, limit: int) -> None:
+    """Show which owners block which other owners.
+
+    Shows all locks, or only those related to the lock KEY or to --owner. Requests that were recently rejected
+    because they would have caused a deadlock are listed below.
+    """
+    response = cluster.read("lock.graph", key=key, client_id=owner, after=after, limit=limit)
+
+    def show() -> None:
+        trees = WaitGraph(response["edges"]).trees()
+        if trees:
+            draw(*trees)
+        else:
+            click.echo("No client is waiting for a lock.")
+        for each in response["deadlocks"]:
+            click.echo(visible(f"Deadlock: {deadlock(each)}"))
+
+    cluster.print_response(response, show)
+
+
+@command.command("force-release")
+@click.argument("key")
+@click.option("--owner", metavar="NAME", help="End only this owner's hold. Default: all holds.")
+@with_cluster_and_json
+def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None:
+    """Take the lock KEY away from its holders. The next waiter gets it immediately.
+
+    The holder may still be working. If authentication is on, this requires the role `admin`.
+    """
+    response = cluster.ask("lock.force_release", key=key, client_id=owner)
+    if not response["ok"]:
+        raise NotFound(f"`{key}` is not held." if owner is None else f"{owner} does not hold `{key}`.", response)
+
+    def show() -> None:
+        rows = [(each["owner"], each["mode"], each["token"]) for each in response["released"]]
+        print_table(("TAKEN FROM", "MODE", "TOKEN"), rows)
+
+    cluster.print_response(response, show)
+
+
+@command.command(
+    "run",
+    # Everything after KEY belongs to the command, even if it looks like an option.
+    context_settings={"allow_interspersed_args": False},
+    options_metavar="[OPTIONS]",
+)
+@click.argument("key")
+@click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
+@click.option("--wait", type=Seconds(), help="Time to wait for the lock; 0: do not wait. Default: no limit.")
+@click.option(
+    "--ttl",
+    type=Seconds(above=True),
+    default=30.0,
+    show_default=True,
+    help="Time until the lock expires if this host dies.",
+)
+@click.option("--shared", is_flag=True, help="Shared mode: other shared holders are allowed.")
+@click.option("--also", metavar="KEY", multiple=True, help="Another lock to acquire atomically. Can be repeated.")
+@_with_slots
+@click.option(
+    "--once",
+    metavar="PERIOD",
+    help="Run only once per period: hour, day, week, month (by this host's clock), or any text with a number, such "
+    "as a date.",
+)
+@_PERIOD_START
+@with_cluster
+def run_command(
+    cluster: Cluster,
+    key: str,
+    words: tuple[str, ...],
+    wait: float | None,
+    ttl: float,
+    *,
+    shared: bool,
+    also: tuple[str, ...],
+    slots: int | None,
+    take: int,
+    once: str | None,
+    period_start: str | None,
+) -> None:
+    """Wait for the lock KEY, run COMMAND, and release the lock.
+
+    The lock is renewed as long as COMMAND runs. If it is lost, or this process is killed, COMMAND and its child
+    processes are ended.
+
+    With --once, COMMAND runs once per period (such as a day) across all hosts. After it has succeeded, later calls in
+    that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Without
+    --period-start, two calls close to the start of a period, such as at 23:50 and 00:05, count for the same period.
+
+    The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
+
+    \b
+      123  the lock was lost while COMMAND ran
+      124  the lock was not free in time; COMMAND was not run
+      125  the cluster was not reached or rejected the request; COMMAND was not run
+      126  COMMAND cannot be run
+      127  COMMAND was not found
+        2  wrong arguments
+    """
+    words = command_of(words)
+    period = period_of(once, period_start)
+    # Imported late, so that `--help` stays fast.
+    from .running import NOT_ASKED, LockedCommand
+
+    try:
+        client = cluster.client
+    except NoCluster as error:
+        error.show()
+        sys.exit(NOT_ASKED)
+
+    def lock_with(wait: float | None) -> "Lock":
+        if also:
+            return client.locks(key, *also, ttl=ttl, wait=wait, shared=shared)
+        name = None if period is None else period.name
+        return client.lock(key, ttl=ttl, wait=wait, shared=shared, period=name, slots=slots, take=take)
+
+    try:
+        if also and (once or slots or take > 1):
+            raise ValueError("`--also` cannot be combined with --once or --slots.")
+        lock_with(wait)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    sys.exit(asyncio.run(LockedCommand(words, lock_with, wait, period).run(client)))
+
+
+async def _take(
+    client: "Client",
+    fields: Mapping[str, Any],
+    wait: float,
+    period: Period | None,
+    print_response: Callable[[Mapping[str, Any]], None],
+) -> dict[str, Any]:
+    """Acquires a lock that stays held after this process exits. Returns the response, in which `ok` may be false.
+
+    Ctrl-C or a failure to print the token releases the lock, because the user would not know that it is held. After
+    the token is printed, Ctrl-C is ignored, because the command has succeeded and is about to exit.
+
+    Args:
+        fields: the fields of `lock.acquire`, except `wait` and `period`.
+        print_response: prints the response if the lock was granted.
+
+    Raises:
+        MufakatError: see `mufakat.errors`.
+        OSError: `print_response` could not print.
+    """
+    from mufakat import MufakatError
+
+    # Check if this owner already holds the lock. If no node is reachable, this fails fast; an acquire might wait.
+    status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
+    had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
+    try:
+        response = await _acquire(client, fields, wait, period, had_it=had_it)
+        if response["ok"]:
+            print_response(response)
+            signal.signal(signal.SIGINT, signal.SIG_IGN)
+            # If Ctrl-C was pressed just before, asyncio raises it here, and the handler below releases the lock.
+            await asyncio.sleep(0)
+    except MufakatError:
+        raise
+    except BaseException:
+        if not had_it:
+            await _release(client, fields["key"], fields["client_id"])
+        raise
+    return response
+
+
+async def _acquire(
+    client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
+) -> dict[str, Any]:
+    """Sends `lock.acquire` and returns the response. After the grant, the call may turn out to belong to another
+    period (for example around midnight). The lock is then released, and acquired again for that period."""
+    from mufakat import MufakatError
+
+    until_s = time.monotonic() + wait
+    if period is not None:
+        await period.choose(client, fields["key"])
+    while True:
+        body = {**fields, "wait": wait} | ({} if period is None else {"period": period.name})
+        response = await client.ask("lock.acquire", body, wait=wait)
+        try:
+            if not response["ok"] or had_it or period is None or await period.confirm(client, fields["key"]):
+                return response
+            await client.ask("lock.release", {"key": fields["key"], "client_id": fields["client_id"]})
+        except MufakatError:
+            await _release(client, fields["key"], fields["client_id"])
+            raise
+        wait = max(until_s - time.monotonic(), 0.0)
+
+
+async def _release(client: "Client", key: str, owner: str) -> None:
+    from mufakat import MufakatError
+
+    try:
+        async with asyncio.timeout(RELEASE_SECONDS):
+            await client.ask("lock.release", {"key": key, "client_id": owner})
+    except (MufakatError, TimeoutError):
+        message = f"`{key}` may still be held. To release it: mufakat lock release {key} --owner {owner}"
+        click.echo(visible(message), err=True)
+
+
+def _me() -> str:
+    """Returns `user@host`, the readable part of an owner name."""
+    try:
+        user = getpass.getuser()
+    except (ImportError, KeyError, OSError):
+        # In a container, the user id may have no name. A Windows service may have no user id either.
+        user = str(os.getuid()) if hasattr(os, "getuid") else "service"
+    return f"{user}@{socket.gethostname()}"
+
+
+def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> tuple[str, int | None]:
+    """Returns the owner and the token of the hold that the user specified.
+
+    Raises:
+        NotFound: the hold with this token has ended.
+        click.UsageError: neither a token nor an owner was given.
+    """
+    if owner is not None:
+        return owner, token
+    if token is None:
+        # Require the token, so that a newer hold of the same user is not affected by mistake.
+        raise click.UsageError(
+            f"Give the token that `lock acquire` printed. {suggest('lock', 'status', key)} shows it, too."
+        )
+    response = cluster.read("lock.validate", key=key, token=token)
+    if not response["ok"]:
+        raise NotFound(f"The hold of `{key}` with the token {token} has ended.", response)
+    return response["owner"], token
+
+
+def _mode(each: Mapping[str, Any]) -> str:
+    return f"{each['take']} of {each['slots']} slots" if "slots" in each else str(each["mode"])
+
+
+def _holders(response: Mapping[str, Any]) -> str:
+    holders = response.get("holders", ())
+    if not holders:
+        return "another owner, which has just released it"
+    first = holders[0]
+    left = "" if first["expires_in_s"] is None else f" for {seconds(first['expires_in_s'])} more"
+    others = response["holder_count"] - 1
+    return f"{first['owner']}{left}" + (f", and {others} more" if others else "")

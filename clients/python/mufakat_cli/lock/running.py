@@ -1,0 +1,176 @@
+"""Runs a command while a lock is held (`lock run`).
+
+    waiting for the lock ──granted──> the command runs ──it exits──> its exit code
+     ├──already run (--once)──> 0      │
+     └──a signal──> cancelled          ├──a signal──> forwarded to the command
+                                       └──the lock is lost──> SIGTERM, and SIGKILL five seconds later
+
+This process exits only after its command has exited. If `lock run` is killed, its helper process (`guard`) kills
+the command.
+"""
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+
+import click
+
+from mufakat import AlreadyDone, Client, Held, Lock, LockLost, LockTimeout, MufakatError
+from mufakat.locks import lost_error
+
+from ..advice import suggest
+from ..connection import to_command_error
+from ..errors import BadUsage, CommandFailed
+from ..guard.guard import FORWARDED_SIGNALS
+from ..guard.guarded import Guarded
+from ..output import note, visible
+from .periods import Period
+
+KILL_SECONDS = 5.0
+#: A notice is printed after waiting this long for a lock.
+NOTICE_SECONDS = 1.0
+
+#: Exit codes of `lock run` itself. Like those of timeout(1) and env(1), they rarely collide with the exit codes of
+#: a command. 126 and 127 mean that the command could not be started (see `guard`).
+LOST, NOT_FREE, NOT_ASKED = 123, 124, 125
+
+
+def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
+    """Installs `on_signal` as the handler of each signal that is not ignored."""
+    for number in numbers:
+        # Leave ignored signals (as under `nohup` or a shell's `&`) alone, so that the command ignores them too.
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
+
+
+class LockedCommand:
+    """Runs a command while a lock is held. An instance is used once.
+
+    Args:
+        lock_with: takes the seconds to wait, and returns a new lock object for the current value of `period.name`.
+        wait: seconds to wait for the lock; None means no limit.
+        period: with `--once`, the period (such as today) in which the command may succeed only once.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        lock_with: Callable[[float | None], Lock],
+        wait: float | None,
+        period: Period | None,
+    ) -> None:
+        self._command = command
+        self._lock_with = lock_with
+        self._wait = wait
+        self._period = period
+        self._guarded: Guarded | None = None
+        #: On a terminal, the command joins our process group, so that it can read from the terminal and Ctrl-Z
+        #: suspends it too. Without a terminal, it gets its own group, so that signals also reach its children.
+        self._leads_a_group = not _is_in_foreground()
+        self._was_signalled = False
+
+    async def run(self, client: Client) -> int:
+        """Waits for the lock, runs the command, and returns the exit code."""
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine always runs in a task"
+        cancelled_by: list[int] = []
+
+        def on_signal(number: signal.Signals) -> None:
+            if self._guarded is not None:
+                self._forward_signal(self._guarded, number)
+            else:
+                cancelled_by.append(number)
+                task.cancel()
+
+        add_signal_handlers(FORWARDED_SIGNALS, on_signal)
+        lock = self._lock_with(self._wait)
+        try:
+            async with client:
+                # Fail early on a wrong address. The lock request would keep retrying for all of `wait` seconds.
+                await client.ask("lock.status", {"key": lock.keys[0]}, changes=False)
+                if self._period is not None:
+                    await self._period.choose(client, lock.key)
+                    lock = self._lock_with(self._wait)
+                try:
+                    return await self._run_locked(client, lock)
+                except AlreadyDone as done:
+                    await self._report_skip(client, lock.key, done)
+                    return 0
+        except asyncio.CancelledError:
+            return 128 + cancelled_by[0]
+        except MufakatError as error:
+            return _report_error(error, lock.key)
+
+    async def _run_locked(self, client: Client, lock: Lock) -> int:
+        until_s = time.monotonic() + (self._wait or 0.0)
+        notice = f"Waiting for `{lock.key}`: {suggest('lock', 'status', lock.keys[0])} shows the holder."
+        while True:
+            waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
+            async with lock as held:
+                waiting.cancel()
+                if self._period is None or await self._period.confirm(client, lock.key):
+                    code = await self._run(held)
+                    if code:
+                        # Release without marking the period as done, so that the next waiter runs the job.
+                        await held.release()
+                    return code
+                await held.release()
+            lock = self._lock_with(None if self._wait is None else max(until_s - time.monotonic(), 0.0))
+
+    async def _report_skip(self, client: Client, key: str, done: AlreadyDone) -> None:
+        unusual = None
+        # Ignore errors. The job is already done, and this request only adds an explanation.
+        with suppress(MufakatError):
+            unusual = self._period and await self._period.explain_skip(client, key)
+        if unusual:
+            click.echo(visible(unusual), err=True)
+        else:
+            # Cron sends a mail for any output, so an ordinary skip is shown only at a terminal.
+            note(done.detail)
+
+    async def _run(self, held: Held) -> int:
+        self._guarded = Guarded()
+        environ = {"MUFAKAT_LOCK_TOKEN": str(held.token)}
+        ended = await self._guarded.run(
+            self._command, lambda: held.expires_in, environ, leads_a_group=self._leads_a_group, grace_s=KILL_SECONDS
+        )
+        if ended.has_expired:
+            raise lost_error(held.key)
+        return ended.code
+
+    def _forward_signal(self, guarded: Guarded, number: int) -> None:
+        is_from_terminal = number != signal.SIGTERM and not self._leads_a_group and _is_in_foreground()
+        # The terminal also sends its signals to a running command. Do not send them a second time.
+        if not is_from_terminal or not guarded.has_started:
+            guarded.send_signal(number)
+        elif self._was_signalled:
+            # A script's background processes ignore Ctrl-C and delay the exit. Terminate them on a second Ctrl-C.
+            guarded.terminate_remaining()
+        self._was_signalled = True
+
+
+def _report_error(error: MufakatError, key: str) -> int:
+    """Prints why the command did not run or did not finish, and returns the exit code."""
+    if isinstance(error, LockLost):
+        CommandFailed(f"The lock `{key}` was lost before the command finished; another owner may hold it.").show()
+        return LOST
+    ended = to_command_error(error)
+    ended.show()
+    if isinstance(error, LockTimeout):
+        return NOT_FREE
+    return ended.exit_code if isinstance(ended, BadUsage) else NOT_ASKED
+
+
+def _is_in_foreground() -> bool:
+    """Returns True if this process is in the foreground group of a terminal, which receives Ctrl-C."""
+    try:
+        terminal = os.open(os.ctermid(), os.O_RDONLY | os.O_NOCTTY)
+    except OSError:
+        return False
+    try:
+        return os.tcgetpgrp(terminal) == os.getpgrp()
+    finally:
+        os.close(terminal)

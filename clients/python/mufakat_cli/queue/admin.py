@@ -1,0 +1,218 @@
+"""The `mufakat queue` commands that administer a queue: `set`, `redrive`, `purge`, `delete`, `pause`, `resume`."""
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from ..advice import suggest
+from ..connection import Cluster, with_cluster_and_json
+from ..errors import BadUsage, CommandFailed, Conflict, NotFound
+from ..output import note, visible, warn
+from ..values import value_of
+
+STATES = ("ready", "in_flight", "delayed", "dead")
+#: The settings that can remove existing messages.
+REMOVING = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
+#: Additional timeout while the cluster counts the messages that a setting removes.
+COUNTING_SECONDS_MAX = 60.0
+_REMOVALS = {"messages": "Messages lost", "dead": "Dead letters lost", "expiring": "Messages that expire earlier"}
+
+
+@click.command("set")
+@click.argument("queue")
+@click.argument("settings", metavar="SETTING=VALUE...", nargs=-1, required=True)
+@click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
+@with_cluster_and_json
+def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_agreed: bool) -> None:
+    """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings.
+
+    In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages. `dry_run=true` only
+    counts these messages.
+    """
+    changes: dict[str, Any] = {}
+    for each in settings:
+        name, equals, value = each.partition("=")
+        if not equals or name in ("", "queue"):
+            raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
+        changes[name] = value_of(value, is_text=False)
+    _note_new(cluster, queue)
+    if changes.get("dry_run"):
+        preview = _configure(cluster, queue, changes)
+        effect = _removals(preview) or "No message is affected."
+        cluster.print_response(preview, lambda: click.echo(f"Dry run, nothing was changed. {effect}"))
+        return
+    asks = not is_agreed and not REMOVING.isdisjoint(changes) and _is_interactive()
+    if asks and (effect := _preview(cluster, queue, changes)) and not _is_agreed(f"{effect} Continue?"):
+        raise CommandFailed("Nothing was changed.")
+    response = _configure(cluster, queue, changes)
+    if "removes" in response:
+        warn(_removals(response))
+    cluster.print_response(response, lambda: None)
+
+
+def _configure(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> dict[str, Any]:
+    wait = 0.0 if REMOVING.isdisjoint(changes) else COUNTING_SECONDS_MAX
+    body = {"queue": queue} | {name: value for name, value in changes.items() if value is not None}
+    return cluster.run(lambda client: client.ask("queue.config", body, wait=wait))
+
+
+def _preview(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> str:
+    """Describes what the settings would remove. Returns "" if they affect no message."""
+    try:
+        return _removals(_configure(cluster, queue, {**changes, "dry_run": True}))
+    except BadUsage as error:
+        if "dry_run" not in error.message:
+            raise
+        return "These settings may remove messages. This node's release cannot count them."
+
+
+def _removals(response: Mapping[str, Any]) -> str:
+    counts = response.get("removes", {})
+    return " ".join(f"{label}: {counts[name]}." for name, label in _REMOVALS.items() if counts.get(name))
+
+
+@click.command("redrive")
+@click.argument("queue")
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@with_cluster_and_json
+def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
+    """Requeue the dead letters of QUEUE as new messages.
+
+    Without IDs, requeues all dead letters that fit into the queue. Prints how many were requeued. If authentication
+    is on, this requires the role `admin`.
+    """
+    stats_of(cluster, queue)
+    response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None)
+    if "limit" in response:
+        warn(f"`{queue}` is full ({response['limit']}). Dead letters left: {response['dead']}. Redrive them later.")
+    cluster.print_response(response, lambda: click.echo(response["moved"]))
+
+
+@click.command("purge")
+@click.argument("queue")
+@click.option("--state", type=click.Choice(STATES), help="Only this state. Default: all except in_flight.")
+@click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
+@with_cluster_and_json
+def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed: bool) -> None:
+    """Delete the messages of QUEUE permanently.
+
+    Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
+    """
+    stats = stats_of(cluster, queue)
+    if not is_agreed:
+        _confirm_loss(sum(stats[each] for each in ([state] if state else STATES) if each != "in_flight" or state))
+    response = _sweep(cluster, "queue.purge", queue=queue, state=state)
+    cluster.print_response(response, lambda: click.echo(response["purged"]))
+
+
+@click.command("delete")
+@click.argument("queue")
+@click.option("--force", "is_forced", is_flag=True, help="Delete even if messages are in flight.")
+@click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
+@with_cluster_and_json
+def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: bool) -> None:
+    """Delete QUEUE with its messages, settings and counters.
+
+    Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
+    """
+    stats = stats_of(cluster, queue)
+    if not is_agreed and (is_forced or not stats["in_flight"]):
+        _confirm_loss(sum(stats[each] for each in STATES))
+    response = _sweep(cluster, "queue.delete", queue=queue, force=is_forced)
+    if not response["ok"]:
+        taken = response["in_flight"]
+        raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", response)
+    if "schedules" in response:
+        names = ", ".join(response["schedules"])
+        unschedule = suggest("queue", "unschedule")
+        warn(f"These schedules will recreate `{queue}`: {names}. {unschedule} removes a schedule.")
+    cluster.print_response(response, lambda: click.echo(response["purged"]))
+
+
+@click.command("pause")
+@click.argument("queue")
+@with_cluster_and_json
+def pause_command(cluster: Cluster, queue: str) -> None:
+    """Stop deliveries from QUEUE. Messages can still be sent to it."""
+    _set_paused(cluster, queue, True, f"`{queue}` is paused.")
+
+
+@click.command("resume")
+@click.argument("queue")
+@with_cluster_and_json
+def resume_command(cluster: Cluster, queue: str) -> None:
+    """Resume deliveries from QUEUE."""
+    _set_paused(cluster, queue, False, f"`{queue}` is resumed.")
+
+
+def _sweep(cluster: Cluster, operation: str, **fields: Any) -> dict[str, Any]:
+    """Runs a redrive, purge or delete to its end. Shows the progress in a terminal."""
+    # Imported late, so that `--help` stays fast.
+    from mufakat._sweeps import sweep
+
+    body = {name: value for name, value in fields.items() if value is not None}
+    is_shown = False
+
+    def show(done: int, count: int) -> None:
+        nonlocal is_shown
+        is_shown = True
+        click.echo(f"\r{done:,} of {count:,} messages. Ctrl-C does not stop the operation.", nl=False, err=True)
+
+    try:
+        return cluster.run(lambda client: sweep(client, operation, body, show if _is_interactive() else None))
+    finally:
+        if is_shown:
+            click.echo(err=True)
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> None:
+    _note_new(cluster, queue)
+    cluster.print_response(cluster.ask("queue.config", queue=queue, paused=is_paused), lambda: note(text))
+
+
+def _note_new(cluster: Cluster, queue: str) -> None:
+    """Warns if the queue does not exist. The user may be preparing a new queue, or may have mistyped the name."""
+    if not cluster.read("queue.stats", queue=queue)["exists"]:
+        click.echo(visible(f"`{queue}` is new: {suggest('queue', 'list')} shows all queues."), err=True)
+
+
+def stats_of(cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Returns the statistics of a queue. Raises `NotFound`, with `response` attached, if the queue does not exist."""
+    stats = cluster.read("queue.stats", queue=queue)
+    if not stats["exists"]:
+        raise NotFound(absent(queue), response)
+    return stats
+
+
+def absent(queue: str) -> str:
+    return f"There is no queue `{queue}`: {suggest('queue', 'list')} shows all."
+
+
+def _confirm_loss(count: int) -> None:
+    """Prompts for confirmation that `count` messages will be lost. Raises an error unless the user agrees."""
+    if not sys.stdin.isatty():
+        raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
+    if not _is_agreed(f"Messages that will be lost: {count}. Continue?"):
+        raise CommandFailed("Nothing was changed.")
+
+
+def _is_agreed(question: str) -> bool:
+    """Prompts for yes or no. Raises `KeyboardInterrupt` on Ctrl-C."""
+    try:
+        return click.confirm(question, err=True)
+    except click.Abort as abort:
+        # click raises `Abort` for both Ctrl-C and end of input.
+        if isinstance(abort.__context__, KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        raise
+
+
+ADMINISTRATION: tuple[click.Command, ...] = (
+    set_command, redrive_command, purge_command, delete_command, pause_command, resume_command,
+)  # fmt: skip

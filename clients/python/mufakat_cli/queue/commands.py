@@ -1,0 +1,372 @@
+"""The `mufakat queue` commands.
+
+A received message is identified as `ID:RECEIPT`. The receipt prevents a slow consumer from acknowledging a message
+that was redelivered to another consumer.
+"""
+
+import os
+import shutil
+import sys
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import click
+
+from ..advice import suggest
+from ..commands import ServiceCommands
+from ..connection import Cluster, with_cluster, with_cluster_and_json
+from ..errors import Conflict, NotFound, paused
+from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
+from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
+from .admin import ADMINISTRATION, STATES, absent, stats_of
+from .lines import send_lines
+from .moves import MOVES
+from .schedules import COMMANDS
+
+#: Maximum number of messages in one `queue.peek` request.
+PEEK_MAX = 100
+#: Maximum number of messages in one `queue.deq` request.
+TAKEN_MAX = 1_000
+#: Maximum time that the cluster lets a consumer wait for a message.
+WAIT_SECONDS_MAX = 3600.0
+#: Maximum delay and maximum TTL of a message.
+DELAY_SECONDS_MAX = 366 * 86_400.0
+#: Maximum visibility timeout.
+VISIBILITY_SECONDS_MAX = 12 * 3600.0
+#: Message state -> why a message in that state could not be cancelled.
+NOT_CANCELLED = {
+    "in_flight": "a consumer is working on it and is asked to stop",
+    "not_found": "it is already done, cancelled or a dead letter",
+}
+
+
+class Moment(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
+    """Parses a date with a time, or a time such as 08:00 (the next 08:00). Uses the local time zone by default."""
+
+    name = "moment"
+
+    def convert(self, value: Any, param: click.Parameter | None, context: click.Context | None) -> str:
+        try:
+            return _moment(value).astimezone(UTC).isoformat()
+        except (ValueError, OverflowError, OSError):
+            self.fail(f"{value!r} is not a time such as 08:00 or 2026-12-21T08:00:00+01:00.", param, context)
+
+
+def _moment(text: str) -> datetime:
+    now = datetime.now()
+    try:
+        at = datetime.combine(now, datetime.strptime(text, "%H:%M").time())
+    except ValueError:
+        return datetime.fromisoformat(text)
+    return at if at > now else at + timedelta(days=1)
+
+
+@click.group("queue", cls=ServiceCommands)
+def command() -> None:
+    """Send and receive messages, and manage queues."""
+
+
+for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
+    command.add_command(_each)
+
+
+@command.command("send", help=f"Send VALUE to QUEUE, and print the id of the message.\n\n{HELP}")
+@click.argument("queue")
+@click.argument("value")
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@click.option("--lines", "has_lines", is_flag=True, help="Send each line as a message: JSON, or text with --text.")
+@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before delivery.")
+@click.option("--at", type=Moment(), help="Earliest delivery time: 08:00, or 2026-12-21T08:00:00+01:00.")
+@click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
+@click.option("--ttl", type=Seconds(above=True, most=DELAY_SECONDS_MAX), help="Time until the message expires.")
+@click.option("--group", metavar="NAME", help="Message group. Its messages are delivered one at a time.")
+@click.option("--once", "dedup_id", metavar="NAME", help="Skip if the queue has a message with this name.")
+@click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="A message header. Can be repeated.")
+@click.option("--key", metavar="NAME", help="Idempotency key: a repeat within ten minutes enqueues nothing.")
+@with_cluster_and_json
+def send_command(
+    cluster: Cluster,
+    queue: str,
+    value: str,
+    delay: float | None,
+    at: str | None,
+    priority: int | None,
+    ttl: float | None,
+    group: str | None,
+    dedup_id: str | None,
+    headers: tuple[str, ...],
+    key: str | None,
+    *,
+    is_text: bool,
+    has_lines: bool,
+) -> None:
+    if at is not None and delay is not None:
+        raise click.UsageError("--at and --delay cannot be combined: both set the delivery time.")
+    options: dict[str, Any] = {"delay": delay, "not_before": at, "priority": priority, "ttl": ttl, "group": group}
+    options["headers"] = dict(map(_header, headers)) or None
+    if has_lines:
+        if dedup_id is not None:
+            raise click.UsageError("--once and --lines cannot be combined: only one line would be sent. Use --key.")
+        send_lines(cluster, queue, lines_of(value, is_text=is_text), options, key)
+        return
+    payload = value_of(value, is_text=is_text)
+    if not is_text and looks_like_json_lines(value, payload):
+        warn("all lines form one message. Use --lines for one message per line, or --text.")
+    options |= {"payload": payload, "dedup_id": dedup_id}
+    response = cluster.ask("queue.push", idempotency_key=key, queue=queue, **options)
+    if "warning" in response:
+        warn(response["warning"])
+    if response.get("duplicate"):
+        note(f"`{dedup_id}` is already in the queue.")
+    cluster.print_response(response, lambda: click.echo(response["msg_id"]))
+
+
+def _header(text: str) -> tuple[str, str]:
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise click.UsageError(f"`{text}` is not NAME=TEXT, such as trace=4bf9.")
+    return name, value
+
+
+@command.command("receive")
+@click.argument("queue")
+@click.option("--wait", type=Seconds(most=WAIT_SECONDS_MAX), default=0.0, help="Time to wait for a message.")
+@click.option("--max", "count", type=click.IntRange(1, TAKEN_MAX), default=1, help="Maximum number of messages.")
+@click.option(
+    "--visibility",
+    type=Seconds(above=True, most=VISIBILITY_SECONDS_MAX),
+    help="Time until the message is redelivered. Default: 30.",
+)
+@click.option("--ack", "is_done", is_flag=True, help="Print only the values, then acknowledge them.")
+@with_cluster_and_json
+def receive_command(
+    cluster: Cluster, queue: str, wait: float, count: int, visibility: float | None, *, is_done: bool
+) -> None:
+    """Receive a message from QUEUE. It is redelivered unless it is acknowledged in time.
+
+    Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. The exit code is 5 if no message is
+    ready, and 3 if the queue is paused.
+    """
+    if is_done and sys.stdout is None:
+        raise click.UsageError("Standard output is closed, so --ack would lose the messages.")
+    response = cluster.ask("queue.deq", wait=wait, queue=queue, max=count, visibility=visibility)
+    if not response["ok"]:
+        stats = stats_of(cluster, queue, response)
+        if stats["settings"]["paused"] and stats["ready"]:
+            raise paused(queue, response)
+        if stats.get("held_up"):
+            raise NotFound(f"`{queue}` has messages, but each is blocked by its message group.", response)
+        raise NotFound(f"`{queue}` has no ready messages.", response)
+    messages = response["messages"] if count > 1 else [response]
+    names = [f"{each['msg_id']}:{each['receipt']}" for each in messages]
+
+    def show() -> None:
+        for name, each in zip(names, messages, strict=True):
+            if is_done:
+                print_value(each["payload"])
+            else:
+                # Escape line breaks, so that each message takes one line.
+                click.echo(f"{name} {visible(as_text(each['payload']))}")
+        if not is_done:
+            note(f"To prevent redelivery, acknowledge with {suggest('queue', 'ack', *names)}.")
+
+    cluster.print_response(response, show)
+    if is_done:
+        # Acknowledge only after printing, so that a message that could not be printed is redelivered.
+        done = [{"msg_id": each["msg_id"], "receipt": each["receipt"]} for each in messages]
+        _check_delivered([each["msg_id"] for each in messages], cluster.ask("queue.ack", messages=done))
+
+
+@command.command("run", context_settings={"allow_interspersed_args": False}, options_metavar="[OPTIONS]")
+@click.argument("queue")
+@click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
+@click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands.")
+@click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
+@click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the visibility and retry delays of QUEUE.")
+@with_cluster
+def run_command(
+    cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None, *, follows_queue: bool
+) -> None:
+    """Run COMMAND for each message of QUEUE.
+
+    COMMAND receives the value as a line on standard input. Exit code 0 acknowledges the message. If COMMAND
+    fails or this host dies, the message is redelivered after a delay, possibly to another host.
+    """
+    words = command_of(words)
+    if shutil.which(words[0]) is None:
+        is_there = os.path.dirname(words[0]) and os.path.exists(words[0])
+        raise click.UsageError(f"`{words[0]}` cannot be run." if is_there else f"There is no command `{words[0]}`.")
+    # Imported late, so that `--help` stays fast.
+    from .worker import Worker
+
+    worker = Worker(words, concurrency, idle, follows_queue=follows_queue)
+    sys.exit(cluster.run(lambda client: worker.run(client, queue)))
+
+
+@command.command("ack")
+@click.argument("messages", metavar="MESSAGE...", nargs=-1, required=True)
+@with_cluster_and_json
+def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
+    """Acknowledge messages.
+
+    MESSAGE is the ID:RECEIPT that `receive` printed. Exit code 5 means that a message was already acknowledged or
+    requeued.
+    """
+    response = cluster.ask("queue.ack", messages=[_delivery(each) for each in messages])
+    _check_delivered(messages, response)
+    cluster.print_response(response, lambda: None)
+
+
+@command.command("nack")
+@click.argument("message")
+@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before redelivery.")
+@click.option("--reason", metavar="TEXT", help="Reason for the failure, stored with the message.")
+@click.option("--dead", "is_dead", is_flag=True, help="Make it a dead letter instead of redelivering it.")
+@with_cluster_and_json
+def nack_command(cluster: Cluster, message: str, delay: float | None, reason: str | None, *, is_dead: bool) -> None:
+    """Return a message to its queue, by default for immediate redelivery.
+
+    MESSAGE is the ID:RECEIPT that `receive` printed.
+    """
+    if is_dead and delay is not None:
+        raise click.UsageError("--dead and --delay cannot be combined: a dead letter is not redelivered.")
+    operation = "queue.reject" if is_dead else "queue.nack"
+    response = cluster.ask(operation, delay=delay, reason=reason, **_delivery(message))
+    _check_delivered((message,), response)
+    cluster.print_response(response, lambda: None)
+
+
+@command.command("cancel")
+@click.argument("ids", metavar="ID...", nargs=-1, required=True)
+@with_cluster_and_json
+def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
+    """Cancel messages, so that they are not delivered.
+
+    ID is the id that `send` printed. The exit code is 3 if a consumer is working on one of the messages, and 5 if
+    one of them is already done.
+    """
+    response = cluster.ask("queue.cancel", msg_ids=ids)
+    states = [each["state"] for each in response["results"]]
+    left = [f"{id}: {NOT_CANCELLED[state]}" for id, state in zip(ids, states, strict=True) if state in NOT_CANCELLED]
+    if left:
+        raise (Conflict if "in_flight" in states else NotFound)(f"{'; '.join(left)}.", response)
+    cluster.print_response(response, lambda: None)
+
+
+@command.command("peek")
+@click.argument("queue")
+@click.option("--state", type=click.Choice(STATES), default="ready", show_default=True)
+@click.option("--contains", metavar="TEXT", help="Only messages whose value contains this text.")
+@click.option("--id", "message", metavar="ID", help="Only this message, in any state.")
+@click.option("--after", metavar="CURSOR", help="Continue a previous listing.")
+@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Maximum number of rows.")
+@with_cluster_and_json
+def peek_command(
+    cluster: Cluster, queue: str, state: str, contains: str | None, message: str | None, after: str | None, limit: int
+) -> None:
+    """Show messages of QUEUE without receiving them."""
+    fields = {"queue": queue, "state": state, "contains": contains, "msg_id": message, "after": after}
+    response = cluster.read_pages("queue.peek", "messages", limit, page_max=PEEK_MAX, **fields)
+    if message and not response["messages"]:
+        raise NotFound(f"There is no message {message}.")
+
+    def show() -> None:
+        headings = ["ID", "AGE", "DELIVERIES", "PRIORITY", "VALUE"]
+        rows = [
+            [each["msg_id"], seconds(each["age_s"]), each["deliveries"], each["priority"], as_text(each["payload"])]
+            for each in response["messages"]
+        ]
+        if response["state"] == "in_flight":
+            headings.insert(-1, "CONSUMER")
+            for row, each in zip(rows, response["messages"], strict=True):
+                row.insert(-1, _consumer(each))
+        elif response["state"] == "delayed":
+            headings.insert(-1, "DUE IN")
+            for row, each in zip(rows, response["messages"], strict=True):
+                row.insert(-1, seconds(each["due_in_s"]))
+        elif response["state"] == "dead":
+            headings.insert(-1, "WHY")
+            for row, each in zip(rows, response["messages"], strict=True):
+                row.insert(-1, each.get("failed", {}).get("reason") or NONE)
+        print_table(headings, rows)
+
+    cluster.print_response(response, show)
+
+
+@command.command("list")
+@click.option("--prefix", default="", help="Only names with this prefix.")
+@click.option("--contains", metavar="TEXT", help="Only names that contain this text.")
+@click.option("--sort", type=click.Choice((*STATES, "oldest")), help="Sort by this value, highest first.")
+@click.option("--after", metavar="QUEUE", help="Start after this queue.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@with_cluster_and_json
+def list_command(
+    cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
+) -> None:
+    """List the queues, and how many messages each has."""
+    response = cluster.read_pages(
+        "queue.list", "queues", limit, prefix=prefix, contains=contains, sort=sort, after=after
+    )
+
+    def show() -> None:
+        rows = [
+            (
+                each["queue"],
+                *(each[state] for state in STATES),
+                in_bytes(each["bytes"]),
+                _remarks(each),
+            )
+            for each in response["queues"]
+        ]
+        print_table(("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "SIZE", ""), rows)
+
+    cluster.print_response(response, show)
+
+
+@command.command("stats")
+@click.argument("queue")
+@with_cluster_and_json
+def stats_command(cluster: Cluster, queue: str) -> None:
+    """Show the message counts, the counters and the settings of QUEUE."""
+    response = cluster.read("queue.stats", queue=queue)
+
+    def show() -> None:
+        if not response["exists"]:
+            click.echo(visible(absent(queue)), err=True)
+        text = {name: value for name, value in response.items() if name not in ("ok", "queue", "exists", "settings")}
+        rows = [(name.replace("_", " "), NONE if value is None else value) for name, value in text.items()]
+        print_table(("MESSAGES", ""), rows)
+        click.echo()
+        settings = [(name, NONE if value is None else as_text(value)) for name, value in response["settings"].items()]
+        print_table(("SETTING", ""), settings)
+
+    cluster.print_response(response, show)
+
+
+def _remarks(queue: dict[str, Any]) -> str:
+    remarks = ["paused"] if queue["settings"]["paused"] else []
+    if count := queue.get("dead_elsewhere"):
+        remarks.append(f"{count} dead in {queue['settings']['dead_letter_queue']}")
+    return ", ".join(remarks)
+
+
+def _consumer(message: dict[str, Any]) -> str:
+    return f"{message['consumer']} via {message['node']}" if message.get("consumer") else NONE
+
+
+def _delivery(text: str) -> dict[str, Any]:
+    """Parses `ID:RECEIPT`. An id without a receipt refers to the current delivery."""
+    message, _, receipt = text.partition(":")
+    return {"msg_id": message, **({"receipt": receipt} if receipt else {})}
+
+
+def _check_delivered(messages: Sequence[str], response: dict[str, Any]) -> None:
+    """Raises `NotFound` if a message is not in flight, and `Conflict` if it was delivered again."""
+    if response["ok"]:
+        return
+    results = response.get("results") or [{"ok": False, "reason": response["reason"]}]
+    wrong = [text for text, result in zip(messages, results, strict=True) if not result["ok"]]
+    if response["reason"] == "stale_receipt":
+        raise Conflict(f"{', '.join(wrong)}: the receipt is stale, because the message was redelivered.", response)
+    raise NotFound(f"{', '.join(wrong)}: the message was already acknowledged or requeued.", response)

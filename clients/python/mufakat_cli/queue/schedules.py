@@ -1,0 +1,93 @@
+"""The commands `mufakat queue schedule`, `schedules` and `unschedule`, which manage recurring messages."""
+
+from typing import Any
+
+import click
+
+from ..advice import suggest
+from ..connection import Cluster, with_cluster_and_json
+from ..errors import NotFound
+from ..output import NONE, print_table, seconds
+from ..values import HELP, Seconds, value_of
+
+#: Maximum number of schedules in one request.
+PAGE_MAX = 100
+
+
+@click.command(
+    "schedule",
+    help=(
+        "Send VALUE to QUEUE on a schedule, and print the next due time.\n\n"
+        f"An existing schedule NAME is replaced.\n\n{HELP}"
+    ),
+)
+@click.argument("name")
+@click.argument("queue")
+@click.argument("value")
+@click.option("--cron", help='A cron expression: "0 8 * * MON" is every Monday at 08:00.')
+@click.option("--zone", help="The time zone of --cron, such as Europe/Berlin. Default: UTC.")
+@click.option("--every", type=Seconds(above=True), help="A fixed interval, instead of --cron.")
+@click.option(
+    "--missed",
+    type=click.Choice(("none", "last", "all")),
+    help="Which missed messages to send after the cluster was down. Default: last.",
+)
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
+@click.option("--ttl", type=Seconds(above=True), help="Time until each message expires.")
+@click.option("--group", metavar="NAME", help="Message group. The runs are delivered in order, one at a time.")
+@click.option("--once", "dedup_id", metavar="NAME", help="Skip a run if the queue has a message with this name.")
+@with_cluster_and_json
+def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **options: Any) -> None:
+    if (options["cron"] is None) == (options["every"] is None):
+        raise click.UsageError("Give exactly one of --cron and --every.")
+    payload = value_of(value, is_text=is_text)
+    response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
+    cluster.print_response(response, lambda: click.echo(response["next_due"]))
+
+
+@click.command("unschedule")
+@click.argument("name")
+@with_cluster_and_json
+def unschedule_command(cluster: Cluster, name: str) -> None:
+    """Delete the schedule NAME. Messages that it has already sent are kept."""
+    response = cluster.ask("queue.unschedule", name=name)
+    if not response["deleted"]:
+        raise NotFound(f"There is no schedule `{name}`: {suggest('queue', 'schedules')} shows all.", response)
+    cluster.print_response(response, lambda: None)
+
+
+@click.command("schedules")
+@click.option("--prefix", default="", help="Only names with this prefix.")
+@click.option("--after", metavar="NAME", help="Start after this name.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@with_cluster_and_json
+def schedules_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
+    """List the schedules, with their next due time and the outcome of their last run."""
+    response = cluster.read_pages(
+        "queue.schedules", "schedules", limit, page_max=PAGE_MAX, prefix=prefix, after=after
+    )
+
+    def show() -> None:
+        rows = [
+            (
+                each["name"],
+                each["queue"],
+                f"{each['cron']} {each['zone']}" if each["cron"] else f"every {seconds(each['every'])}",
+                each["next_due"] or NONE,
+                each["last_due"] or NONE,
+                _outcome(each),
+            )
+            for each in response["schedules"]
+        ]
+        print_table(("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME"), rows)
+
+    cluster.print_response(response, show)
+
+
+def _outcome(schedule: dict[str, Any]) -> str:
+    outcome, skipped = schedule["last_outcome"] or NONE, schedule.get("skipped_total")
+    return f"{outcome} ({skipped:,} skipped in total)" if skipped else outcome
+
+
+COMMANDS: tuple[click.Command, ...] = (schedule_command, schedules_command, unschedule_command)

@@ -1,0 +1,209 @@
+"""Runs a command for each message of a queue (`queue run`).
+
+    a message arrives ──> the command reads its value ──exit code 0──> acknowledged
+                          ├──another exit code──> redelivered after a delay
+                          ├──the message was requeued──> SIGTERM
+                          └──this process must exit──> SIGTERM, and the message is requeued immediately
+
+This process exits only after its commands have exited. If it is killed or suspended, the `guard` of each command
+stops that command. Each message is fetched with a separate request. The message is thus not tied to a connection,
+and is not requeued if the node that delivered it stops.
+"""
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Sequence
+from contextlib import aclosing
+from math import inf
+from typing import Any
+
+import click
+
+from mufakat import Client, Message, Overloaded, Queue, Unavailable
+from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY
+
+from ..errors import CommandFailed, paused
+from ..guard.guard import FORWARDED_SIGNALS
+from ..guard.guarded import Exit, Guarded
+from ..guard.pool import GuardPool
+from ..lock.running import KILL_SECONDS, add_signal_handlers
+from ..output import as_text, note, seconds, visible
+
+#: Maximum time that one request waits for a message.
+TAKE_SECONDS = 20.0
+#: Minimum time that one request waits for a message while a command is running.
+TAKE_SECONDS_MIN = 1.0
+
+
+class Worker:
+    """Runs a command for each message of a queue. An instance is used once.
+
+    Args:
+        words: the command and its arguments.
+        concurrency: maximum number of commands that run at the same time.
+        idle_s: the worker exits after this time without work; None means never.
+        follows_queue: use the queue's visibility timeout and backoff instead of the library's defaults.
+    """
+
+    def __init__(self, words: Sequence[str], concurrency: int, idle_s: float | None, *, follows_queue: bool) -> None:
+        self._follows_queue = follows_queue
+        #: The queue's visibility timeout when the worker started.
+        self._queue_visibility_s = 0.0
+        self._words = words
+        self._guards = GuardPool(words, KILL_SECONDS)
+        self._concurrency = concurrency
+        self._idle_s = idle_s
+        self._working: set[asyncio.Task[None]] = set()
+        #: Ids of messages whose latest attempt failed. Recorded only if `idle_s` is set, to choose the exit code.
+        self._failed: set[str] = set()
+        self._idle_since_s = time.monotonic()
+        #: True if the last request for a message failed because the cluster was unavailable.
+        self._is_unavailable = False
+        self._ended_by: signal.Signals | None = None
+
+    async def run(self, client: Client, queue: str) -> int:
+        """Works until the idle time has passed, or until a signal arrives. Returns the exit code.
+
+        Raises:
+            MufakatError: receiving was rejected, or no node could be reached at the start or while idle.
+            CommandFailed: the worker is idle, but the queue is paused or the command failed for some messages.
+            OSError: the command cannot be run.
+        """
+        self._end_by_signals()
+        work = client.queue(queue, visibility=None, retry=None) if self._follows_queue else client.queue(queue)
+        try:
+            async with client, aclosing(self._guards):
+                # Fail early on a wrong address, because a request for a message may wait for a long time.
+                stats = await work.stats()
+                if self._follows_queue:
+                    self._queue_visibility_s = float(stats["settings"]["visibility"])
+                if not stats["exists"]:
+                    note(f"There is no queue `{queue}` yet; waiting for messages.")
+                async with asyncio.TaskGroup() as group:
+                    while (message := await self._next(work)) is not None:
+                        working = group.create_task(self._work(message, client), name=f"work on {message.id}")
+                        self._working.add(working)
+                        working.add_done_callback(self._on_worked)
+                await self._check_done(work)
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        except asyncio.CancelledError:
+            if self._ended_by is None:
+                raise
+            return 128 + self._ended_by
+        return 0
+
+    def _end_by_signals(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine always runs in a task"
+
+        def on_signal(number: signal.Signals) -> None:
+            self._ended_by = self._ended_by or number
+            task.cancel()
+
+        add_signal_handlers(FORWARDED_SIGNALS, on_signal)
+
+    async def _next(self, queue: Queue) -> Message[Any] | None:
+        """Returns the next message, or None when the idle time has passed."""
+        while True:
+            if len(self._working) >= self._concurrency:
+                await asyncio.wait(self._working, return_when=asyncio.FIRST_COMPLETED)
+                continue
+            left_s = self._idle_left_s()
+            if self._working:
+                # The worker cannot exit while a command runs. Without a minimum wait, `--idle 0` would busy-loop.
+                left_s = max(left_s, TAKE_SECONDS_MIN)
+            message = await self._take(queue, min(left_s, TAKE_SECONDS))
+            if message is not None:
+                return message
+            if not self._working and not self._idle_left_s():
+                return None
+
+    def _idle_left_s(self) -> float:
+        if self._idle_s is None:
+            return inf
+        return max(self._idle_s - (0.0 if self._working else time.monotonic() - self._idle_since_s), 0.0)
+
+    async def _take(self, queue: Queue, wait_s: float) -> Message[Any] | None:
+        """Returns a message, or None if no message arrives in time.
+
+        Raises:
+            Unavailable, Overloaded: the cluster cannot deliver messages. Raised only if `idle_s` is set and no
+                command is running. Otherwise the error is printed once and the worker keeps trying.
+        """
+        try:
+            message = await queue.take(wait=wait_s)
+        except (Unavailable, Overloaded) as error:
+            if self._idle_s is not None and not self._working:
+                raise
+            if not self._is_unavailable:
+                self._is_unavailable = True
+                click.echo(visible(f"{error} Retrying until a node delivers messages."), err=True)
+            return None
+        self._is_unavailable = False
+        return message
+
+    async def _work(self, message: Message[Any], client: Client) -> None:
+        async with message:
+            failure = _failure(await self._call(message))
+            if failure:
+                if self._idle_s is not None:
+                    self._failed.add(message.id)
+                delay_s = 0.0 if self._follows_queue else RETRY.delay(message.delivery)
+                # Send the nack in the background, so that its failure does not stop the other commands.
+                await client.see_through(message.nack(delay_s, reason=f"the command {failure}"), END_SECONDS)
+                notice = f"Message {message.id} {failure}. {_consequence(message.state_after_nack, delay_s)}"
+                click.echo(visible(notice), err=True)
+            else:
+                self._failed.discard(message.id)
+        if message.lost:
+            notice = f"Message {message.id} was requeued while its command was running, so the command was stopped."
+            click.echo(visible(notice), err=True)
+
+    def _on_worked(self, working: asyncio.Task[None]) -> None:
+        self._working.discard(working)
+        self._idle_since_s = time.monotonic()
+
+    async def _call(self, message: Message[Any]) -> Exit:
+        def time_left_s() -> float:
+            # If this process is suspended just before an extension, the message stays hidden only for this time.
+            return (message.visibility or self._queue_visibility_s) * (1 - EXTENDED_SHARE)
+
+        environ = {"MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
+        ended = await Guarded().run_in(self._guards, time_left_s, environ, f"{as_text(message.payload)}\n".encode())
+        if ended.errno:
+            # Stop the worker. Otherwise every message of the queue would fail and become a dead letter.
+            raise OSError(ended.errno, os.strerror(ended.errno), self._words[0])
+        return ended
+
+    async def _check_done(self, queue: Queue) -> None:
+        """Raises `CommandFailed` if work remains: the queue is paused, or some messages failed."""
+        stats = await queue.stats()
+        if stats["ready"] and stats["settings"]["paused"]:
+            raise paused(queue.name)
+        if self._failed:
+            raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")
+
+
+def _failure(ended: Exit) -> str:
+    """Describes how a command failed. Returns an empty string if it succeeded."""
+    if ended.has_expired:
+        # Ignore the exit code: a command may handle SIGTERM and exit with 0 before its work is done.
+        return "was stopped, because `queue run` was suspended"
+    if ended.signal:
+        return f"failed with signal {ended.signal}"
+    return f"failed with exit code {ended.code}" if ended.code else ""
+
+
+def _consequence(state: str, delay_s: float) -> str:
+    """Describes what happens to a message that has this state after its nack."""
+    when = f"in {seconds(delay_s)}" if delay_s else "after the queue's retry delay"
+    return {
+        "delayed": f"It will be redelivered {when}.",
+        "ready": "It will be redelivered at once.",
+        "dead": "That was its last attempt, so it is now a dead letter.",
+        "expired": "It has expired, and will not be redelivered.",
+        "cancelled": "It was cancelled, and will not be redelivered.",
+    }.get(state, "It will be redelivered if it has attempts left.")

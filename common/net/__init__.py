@@ -1,0 +1,1 @@
+"""Listening ports: HTTP connections, TLS and request bodies."""

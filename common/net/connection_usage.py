@@ -1,0 +1,63 @@
+"""Records how a client uses its connection, for the list of a node's connections."""
+
+from typing import Any, Protocol
+
+from ..settings.parsers import join_address
+
+#: The request rate of a connection is averaged over this many seconds.
+RATE_SECONDS = 5.0
+
+
+class Usage:
+    """The client and the request count of one connection. Times are those of the event loop."""
+
+    __slots__ = (
+        "_counted", "_counted_s", "_per_s", "_seen", "active_s", "id", "opened_s", "peer", "protocol", "requests",
+        "user",
+    )  # fmt: skip
+
+    def __init__(self, protocol: str, now_s: float) -> None:
+        #: On an HTTP connection, this changes to "stream" with a WebSocket upgrade, or to "sqs" with an SQS request.
+        self.protocol = protocol
+        self.opened_s = self._counted_s = now_s
+        #: The socket address of the client.
+        self.peer: Any = None
+        #: The name of the last valid access token.
+        self.user: str | None = None
+        self.requests = self._counted = 0
+        #: When `measure` last noticed new requests, and their total then. Reading the clock would slow requests down.
+        self.active_s, self._seen = now_s, 0
+        self._per_s: float | None = None
+        #: The id in the list of connections. It is 0 until the connection first appears in that list.
+        self.id = 0
+
+    @property
+    def address(self) -> str:
+        return join_address(*self.peer[:2]) if isinstance(self.peer, tuple) else ""
+
+    def measure(self, now_s: float) -> None:
+        """Updates the request rate and the idle time. Listeners call this about once a second."""
+        if self.requests != self._seen:
+            self.active_s, self._seen = now_s, self.requests
+        if now_s - self._counted_s >= RATE_SECONDS:
+            self._per_s = (self.requests - self._counted) / (now_s - self._counted_s)
+            self._counted, self._counted_s = self.requests, now_s
+
+    def idle_s(self, now_s: float) -> float:
+        return now_s - self.active_s if self.requests == self._seen else 0.0
+
+    @property
+    def per_s(self) -> float:
+        """Requests per second, as last measured. Before the first measurement, an estimate from the count so far."""
+        return self.requests / RATE_SECONDS if self._per_s is None else self._per_s
+
+
+class OpenConnection(Protocol):
+    """A client connection of any protocol."""
+
+    usage: Usage
+
+    def client_name(self) -> str:
+        """Returns the name that the client gave for itself or for its library, or an empty string."""
+
+    def abort(self) -> None: ...

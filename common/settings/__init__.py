@@ -1,0 +1,1 @@
+"""The settings of a node: their declarations, their parsers, and the access tokens."""

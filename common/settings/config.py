@@ -1,0 +1,487 @@
+"""Defines the settings of a node, which are read once at startup from `MUFAKAT_*` variables and flags.
+
+Each setting is a field of `Settings` with a default, a description, a parser and bounds. An invalid value stops the
+node with a `SettingsError` that names the variable and explains the valid values.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from typing import Any
+
+from .parsers import (
+    CACHE_POLICIES,
+    GROUPS,
+    LOG_FORMATS,
+    LOG_LEVELS,
+    Address,
+    join_address,
+    parse_address,
+    parse_choice,
+    parse_cluster,
+    parse_cluster_id,
+    parse_file,
+    parse_folder,
+    parse_groups,
+    parse_host,
+    parse_list,
+    parse_node_id,
+    parse_output_file,
+    parse_site,
+    read,
+)
+from .parsers import Setting as Setting
+from .parsers import SettingsError as SettingsError
+from .parsers import setting as _setting
+from .tokens import Token, parse_tokens
+from .variable_names import VARIABLE_PREFIX, check_names
+
+#: By default, the peer port of every node is its client port plus this offset.
+PEER_PORT_OFFSET = 10_000
+
+#: Replaced by the node id in certificate and key paths, so that all nodes can use the same settings.
+NODE_PLACEHOLDER = "{node}"
+
+#: The settings in each tuple must be set together or not at all.
+_REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
+
+#: If a setting of the cache (left) is not given but the general one (right) is, the cache uses the general one.
+CACHE_FALLBACKS = {
+    "cache_key_bytes_max": "name_bytes_max",
+    "cache_value_bytes_max": "value_bytes_max",
+    "cache_command_bytes_max": "body_bytes_max",
+}
+
+CLUSTER_SECRET_LENGTH_MIN = 16
+
+#: The lower bound of the adaptive election timeout. It must cover the first pauses, before a node has adapted.
+ADAPTIVE_TIMEOUT_MS_MIN = 600
+
+#: By default, the audit log is `<log_file>.audit`. Without a log file, it is `<data_dir>/audit.log`.
+AUDIT_SUFFIX, AUDIT_NAME = ".audit", "audit.log"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """The settings of a node. Durations are in milliseconds of the node's own clock, and sizes are in bytes."""
+
+    node_id: str = _setting("node1", "The name of this node in the cluster.", parse_node_id)
+    groups: tuple[str, ...] = _setting(
+        GROUPS, "The Raft groups that this node hosts, separated by commas.", parse_groups
+    )
+    cluster: Mapping[str, Address] = _setting(
+        {},
+        "All nodes of these groups, including this node, with their client ports: node1=host:port,node2=... Empty: "
+        "a single node on port 8000.",
+        parse_cluster,
+    )
+    join: bool = _setting(
+        False, "If true, this node joins an existing cluster and never starts a new one (`mufakat member add`)."
+    )
+    join_as: tuple[str, int] | None = _setting(
+        None,
+        "This node's client address as host:port. If its data directory is empty, the node adds itself to the "
+        "cluster with this address. MUFAKAT_CLUSTER need not list the node.",
+        parse_address,
+    )
+    listen_host: str = _setting("127.0.0.1", "Address to listen on for clients.", parse_host)
+    client_port: int = _setting(0, "Port for clients. 0: this node's port in MUFAKAT_CLUSTER.", bounds=(0, 65_535))
+    peer_listen_host: str = _setting("", "Address to listen on for other nodes. Empty: listen_host.", parse_host)
+    peer_port: int = _setting(
+        0,
+        "Port to listen on for other nodes. 0: this node's port in MUFAKAT_CLUSTER + MUFAKAT_PEER_PORT_OFFSET, which "
+        "is the port that other nodes connect to.",
+        bounds=(0, 65_535),
+    )
+    peer_port_offset: int = _setting(
+        PEER_PORT_OFFSET,
+        "Added to a node's client port to get its peer port. It must be the same on all nodes.",
+        bounds=(-65_534, 65_534),
+    )
+    redis_port: int = _setting(
+        0, "Port for Redis clients on listen_host, if the node hosts the cache. 0: disabled.", bounds=(0, 65_535)
+    )
+    redis_port_busy: int = _setting(
+        0,
+        "Set by `mufakat up` to this node's Redis port if that port is in use. The node reports it as a warning.",
+        bounds=(0, 65_535),
+    )
+    redis_site: Mapping[str, Address] = _setting(
+        {},
+        "Addresses at which Redis clients reach the cache nodes: cache1=host:port,... Empty: only this node, at the "
+        "address that the client used.",
+        parse_cluster,
+    )
+    site: Mapping[str, tuple[str, ...]] = _setting(
+        {},
+        "Client addresses of each group, which the node advertises to clients: lock=host:port,host:port;queue=... "
+        "Empty: the other groups are unknown.",
+        parse_site,
+    )
+    site_nodes: Mapping[str, Address] = _setting(
+        {},
+        "Addresses at which this node reaches the nodes of other groups: queue1=host:port,... This node relays "
+        "client streams to them, so the web page needs only one open port.",
+        parse_cluster,
+    )
+    cluster_secret: str = _setting(
+        "",
+        f"Shared secret that authenticates the nodes, at least {CLUSTER_SECRET_LENGTH_MIN} characters. Required with "
+        "more than one node.",
+        secret=True,
+    )
+    cluster_id: str = _setting(
+        "",
+        "The id of the cluster. Nodes with another id are rejected. Empty: taken from the data directory, or from "
+        "the leader that admits this node.",
+        parse_cluster_id,
+    )
+    data_dir: str = _setting("", "Directory for Raft logs and snapshots. Empty: .mufakat/<node_id>.", parse_folder)
+    heartbeat_ms: int = _setting(50, "Interval between the leader's heartbeats.", bounds=(5, 10_000))
+    election_timeout_min_ms: int = _setting(
+        400,
+        "Minimum time without a heartbeat before an election, if this or the maximum is set.",
+        bounds=(20, 60_000),
+    )
+    election_timeout_max_ms: int = _setting(
+        800, "Maximum time without a heartbeat before an election.", bounds=(21, 120_000)
+    )
+    election_timeout_limit_ms: int = _setting(
+        5_000,
+        "If neither is set, that time is 600 to 800 ms, and grows up to this value on a busy host.",
+        bounds=(0, 120_000),
+    )
+    request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
+    leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
+    request_timeout_limit_ms: int = _setting(
+        30_000,
+        "For Redis commands and requests with a deadline, both times grow up to this value while the log makes "
+        "progress. 0 (fixed) if either is set.",
+        bounds=(0, 600_000),
+    )
+    body_bytes_max: int = _setting(
+        1_310_720, "Maximum size of a request body, except for SQS sends.", bounds=(1_024, 4 << 20)
+    )
+    value_bytes_max: int = _setting(1_048_576, "Maximum size of a value or payload, as JSON.", bounds=(1, 4 << 20))
+    connections_max: int = _setting(
+        10_000,
+        "Maximum number of client connections, reduced if the limit of open files is lower. Further connections are "
+        "rejected, except for health checks and scrapes.",
+        bounds=(1, 1_000_000),
+    )
+    connections_per_address_max: int = _setting(
+        8_000,
+        "Maximum client connections per address (IPv6: per /64). Clients behind a proxy share its address.",
+        bounds=(1, 1_000_000),
+    )
+    header_timeout_ms: int = _setting(
+        10_000, "Maximum time from connecting to the end of the first request's headers.", bounds=(100, 600_000)
+    )
+    idle_timeout_ms: int = _setting(
+        75_000,
+        "Maximum time from a response to the end of the next request's headers. Keep it longer than the idle "
+        "timeout of any proxy.",
+        bounds=(100, 86_400_000),
+    )
+    body_timeout_ms: int = _setting(
+        20_000,
+        "Time window in which a client must send a body, or read a response, at body_bytes_per_second_min.",
+        bounds=(100, 600_000),
+    )
+    body_bytes_per_second_min: int = _setting(
+        4_096, "Minimum transfer rate of a client, averaged over body_timeout_ms.", bounds=(1, 1 << 30)
+    )
+    name_bytes_max: int = _setting(256, "Maximum length of a name, in UTF-8 bytes.", bounds=(16, 4_096))
+    proposals_max: int = _setting(10_000, "Maximum pending commands per group on this node.", bounds=(1, 1_000_000))
+    proposals_bytes_max: int = _setting(
+        64 << 20, "Maximum memory for the pending commands of a group.", bounds=(1 << 20, 1 << 40)
+    )
+    waiter_gone_ms: int = _setting(
+        2_000,
+        "If a node is silent for this long, the leader cancels the lock waits of that node's clients.",
+        bounds=(100, 600_000),
+    )
+    log_level: str = _setting("info", f"Minimum log level: {', '.join(LOG_LEVELS)}.", parse_choice(*LOG_LEVELS))
+    log_format: str = _setting(
+        "auto", "json, text, or auto (text on a terminal, otherwise JSON lines).", parse_choice(*LOG_FORMATS)
+    )
+    log_file: str = _setting("", "File to log to instead of stderr. Its directory must exist.", parse_output_file)
+    log_file_bytes_max: int = _setting(
+        16 << 20,
+        "Size at which the log file or the audit log is renamed to FILE.1, replacing the previous FILE.1.",
+        bounds=(4_096, 1 << 40),
+    )
+    audit_file: str = _setting(
+        "",
+        "File for the audit log. Empty: FILE.audit for the log file FILE, or else audit.log in data_dir.",
+        parse_output_file,
+    )
+    auth_tokens: tuple[Token, ...] = _setting(
+        (),
+        "Access tokens as role:token,... with the roles reader, client and admin. A token may also look like "
+        "`role name=NAME prefix=PREFIX token=TOKEN`. Without tokens or a token file, authentication is off.",
+        parse_tokens,
+        secret=True,
+    )
+    auth_tokens_file: str = _setting(
+        "", "File with further access tokens, one per line. The node applies changes without a restart.", parse_file
+    )
+    tls_cert: str = _setting(
+        "",
+        "PEM file with this node's certificate chain for clients. Setting it enables HTTPS. In certificate and key "
+        f"paths, {NODE_PLACEHOLDER} is replaced by the node id.",
+        parse_file,
+    )
+    tls_key: str = _setting("", "File with the private key of tls_cert.", parse_file)
+    tls_ca: str = _setting(
+        "",
+        "File with the CA certificates that nodes and the CLI use to verify tls_cert. Empty: the system's trust "
+        "store.",
+        parse_file,
+    )
+    peer_tls_cert: str = _setting(
+        "",
+        "File with this node's certificate for connections between nodes. It must contain the node id as a name. "
+        "Setting it enables mutual TLS.",
+        parse_file,
+    )
+    peer_tls_key: str = _setting("", "File with the private key of peer_tls_cert.", parse_file)
+    peer_tls_ca: str = _setting(
+        "", "File with the CA certificates for peer_tls_cert. No other CA is accepted.", parse_file
+    )
+    tls_optional: bool = _setting(
+        False, "If true, the node also accepts and makes connections without TLS. Use it while migrating to TLS."
+    )
+    allowed_hosts: tuple[str, ...] = _setting(
+        (),
+        "Additional host names that browsers and clients may use for this node, separated by commas.",
+        lambda text: tuple(map(parse_host, parse_list(text))),
+    )
+    cache_lease_ms: int = _setting(
+        600,
+        "Duration of the read leases that this node grants as the cache leader. Nodes may use different values.",
+        bounds=(100, 60_000),
+    )
+    cache_lease_drift_percent: int = _setting(
+        5, "Maximum difference in clock rate between two nodes.", bounds=(0, 50)
+    )
+    cache_policy: str = _setting(
+        "lru",
+        "Eviction policy for the cache lines in this node's memory: lru (least recently used) or w-tinylfu (least "
+        "frequently used).",
+        parse_choice(*CACHE_POLICIES),
+    )
+    cache_initial_eviction: str = _setting(
+        "",
+        "What a full cache evicts: volatile-first, noeviction, volatile-lru or allkeys-lru. It applies only if the "
+        "cluster's policy was never set.",
+        parse_choice("volatile-first", "noeviction", "volatile-lru", "allkeys-lru"),
+    )
+    cache_lines_max: int = _setting(
+        100_000, "Maximum number of cache lines that this node serves from memory.", bounds=(1, 100_000_000)
+    )
+    cache_lines_bytes_max: int = _setting(
+        128 << 20,
+        "Maximum total size of locally cached lines (keys, values and responses). A larger line is not cached.",
+        bounds=(1_024, 1 << 40),
+    )
+    cache_key_bytes_max: int = _setting(
+        16 << 10,
+        "Maximum length of a cache key. If only MUFAKAT_NAME_BYTES_MAX is set, that applies.",
+        bounds=(16, 64 << 10),
+    )
+    cache_value_bytes_max: int = _setting(
+        32 << 20,
+        "Maximum size of a cache value, an element or a published message. If only MUFAKAT_VALUE_BYTES_MAX is set, "
+        "that applies.",
+        bounds=(1, 64 << 20),
+    )
+    cache_command_bytes_max: int = _setting(
+        256 << 20,
+        "Maximum size of a cache command, transaction or script. If only MUFAKAT_BODY_BYTES_MAX is set, that "
+        "applies.",
+        bounds=(1_024, 1 << 30),
+    )
+    cache_items_max: int = _setting(
+        1_000_000, "Maximum keys or elements of a Redis command, transaction or script.", bounds=(100, 100_000_000)
+    )
+    cache_script_ms_max: int = _setting(60_000, "Maximum running time of a Redis script.", bounds=(10, 3_600_000))
+    cache_patterns_max: int = _setting(
+        20_000, "Maximum patterns to which one Redis client subscribes.", bounds=(1, 1_000_000)
+    )
+    snapshot_entries: int = _setting(
+        100_000, "A snapshot is taken after this many log entries.", bounds=(10, 100_000_000)
+    )
+    snapshot_bytes: int = _setting(
+        64 << 20, "A snapshot is taken after this many bytes of log.", bounds=(4_096, 1 << 40)
+    )
+    log_retained_bytes_max: int = _setting(
+        32 << 20,
+        "Maximum bytes of log that are kept after a snapshot, for followers that lag slightly.",
+        bounds=(0, 1 << 40),
+    )
+    catch_up_bytes_max: int = _setting(
+        128 << 20,
+        "Bytes of log that a leader keeps for a follower that is catching up, at least twice "
+        "MUFAKAT_SNAPSHOT_BYTES. The leader throttles writers before this limit is reached.",
+        bounds=(16 << 20, 1 << 40),
+    )
+    wal_segment_bytes: int = _setting(64 << 20, "Size of one segment file of the Raft log.", bounds=(4_096, 1 << 32))
+
+    @property
+    def client_ports(self) -> range:
+        """The client ports for which the peer port (client port + offset) is between 1 and 65535."""
+        return range(max(1, 1 - self.peer_port_offset), min(65_536, 65_536 - self.peer_port_offset))
+
+    def address_of(self, node_id: str) -> str:
+        return join_address(*self.cluster[node_id])
+
+    @property
+    def redis_address(self) -> str:
+        """The `host:port` at which Redis clients reach this node, if its Redis port is enabled."""
+        return join_address(*self.redis_site.get(self.node_id, (self.cluster[self.node_id][0], self.redis_port)))
+
+    @property
+    def peers(self) -> tuple[str, ...]:
+        return tuple(sorted(node_id for node_id in self.cluster if node_id != self.node_id))
+
+
+#: All settings, in the order of the fields.
+SETTINGS: tuple[Setting, ...] = tuple(
+    Setting(
+        field=each.name,
+        variable=VARIABLE_PREFIX + each.name.upper(),
+        default=getattr(Settings(), each.name),
+        **each.metadata,
+    )
+    for each in fields(Settings)
+)
+
+_BY_FIELD = {setting.field: setting for setting in SETTINGS}
+
+
+def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | None = None) -> Settings:
+    """Builds and validates the settings from `environ` and `overrides` (command-line flags, by field name).
+
+    Overrides take precedence. An override is either text, as in the variable, or a parsed value. An override of
+    None and an empty variable both count as not set.
+
+    Raises:
+        SettingsError: a variable is unknown, malformed, out of bounds or in conflict with another setting.
+    """
+    check_names(environ, SETTINGS)
+    values: dict[str, Any] = {}
+    for setting in SETTINGS:
+        text = environ.get(setting.variable, "").strip()
+        if text:
+            values[setting.field] = read(setting, text)
+    for name, value in (overrides or {}).items():
+        assert name in _BY_FIELD, f"no setting has the field {name}"
+        if value is not None:
+            values[name] = read(_BY_FIELD[name], value)
+    if values.keys() & {"election_timeout_min_ms", "election_timeout_max_ms"}:
+        values.setdefault("election_timeout_limit_ms", 0)
+    else:
+        values["election_timeout_min_ms"] = ADAPTIVE_TIMEOUT_MS_MIN
+    if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
+        values.setdefault("request_timeout_limit_ms", 0)
+    for name, fallback in CACHE_FALLBACKS.items():
+        if fallback in values:
+            values.setdefault(name, values[fallback])
+    settings = _complete(Settings(**values))
+    _check(settings)
+    return settings
+
+
+def _complete(settings: Settings) -> Settings:
+    """Fills in the values that are derived from other settings."""
+    cluster = settings.cluster or {settings.node_id: ("127.0.0.1", settings.client_port or 8_000)}
+    is_founder = settings.node_id in cluster
+    if settings.join_as is not None:
+        if not settings.cluster:
+            raise SettingsError("MUFAKAT_CLUSTER", "must list nodes of the cluster that this node joins")
+        if cluster.get(settings.node_id, settings.join_as) != settings.join_as:
+            raise SettingsError("MUFAKAT_JOIN_AS", "differs from the address of this node in MUFAKAT_CLUSTER")
+        cluster = {**cluster, settings.node_id: settings.join_as}
+    if settings.node_id not in cluster:
+        raise SettingsError(
+            "MUFAKAT_CLUSTER",
+            f"lists {', '.join(sorted(cluster))} but not this node, {settings.node_id} (MUFAKAT_NODE_ID)",
+        )
+    port, data_dir = cluster[settings.node_id][1], settings.data_dir or f".mufakat/{settings.node_id}"
+    default_audit_file = settings.log_file + AUDIT_SUFFIX if settings.log_file else f"{data_dir}/{AUDIT_NAME}"
+    return replace(
+        settings,
+        cluster=cluster,
+        join=settings.join or not is_founder,
+        client_port=settings.client_port or port,
+        peer_port=settings.peer_port or port + settings.peer_port_offset,
+        redis_port=settings.redis_port if "cache" in settings.groups else 0,
+        peer_listen_host=settings.peer_listen_host or settings.listen_host,
+        data_dir=data_dir,
+        audit_file=settings.audit_file or default_audit_file,
+        **{
+            name: getattr(settings, name).replace(NODE_PLACEHOLDER, settings.node_id)
+            for name in ("tls_cert", "tls_key", "peer_tls_cert", "peer_tls_key")
+        },
+    )
+
+
+def _check(settings: Settings) -> None:
+    _check_tls(settings)
+    ports = settings.client_ports
+    for node_id, (_, port) in settings.cluster.items():
+        if port not in ports:
+            raise SettingsError(
+                "MUFAKAT_CLUSTER",
+                f"the client port of {node_id} must be from {ports[0]} to {ports[-1]}: its peer port is "
+                f"{abs(settings.peer_port_offset)} {'lower' if settings.peer_port_offset < 0 else 'higher'}",
+            )
+    if len(set(settings.cluster.values())) != len(settings.cluster):
+        raise SettingsError("MUFAKAT_CLUSTER", "two nodes have the same address")
+    own_address = settings.listen_host, settings.client_port
+    if other_node := next((each for each in settings.peers if settings.cluster[each] == own_address), None):
+        raise SettingsError(
+            "MUFAKAT_NODE_ID",
+            f"is {settings.node_id}, but this node listens on {join_address(*own_address)}, "
+            f"the address of {other_node} in MUFAKAT_CLUSTER",
+        )
+    if settings.peer_port == settings.client_port:
+        raise SettingsError("MUFAKAT_PEER_PORT", f"{settings.peer_port} is already the client port")
+    if settings.redis_port in (settings.client_port, settings.peer_port):
+        port_kind = "client" if settings.redis_port == settings.client_port else "peer"
+        raise SettingsError("MUFAKAT_REDIS_PORT", f"{settings.redis_port} is already the {port_kind} port")
+    if len(settings.cluster) > 1 and not settings.cluster_secret:
+        raise SettingsError("MUFAKAT_CLUSTER_SECRET", "must be set to the same value on every node of the cluster")
+    if settings.cluster_secret and len(settings.cluster_secret) < CLUSTER_SECRET_LENGTH_MIN:
+        raise SettingsError(
+            "MUFAKAT_CLUSTER_SECRET", f"must have at least {CLUSTER_SECRET_LENGTH_MIN} characters"
+        )
+    if settings.election_timeout_min_ms < 2 * settings.heartbeat_ms:
+        raise SettingsError(
+            "MUFAKAT_ELECTION_TIMEOUT_MIN_MS",
+            "must be at least twice MUFAKAT_HEARTBEAT_MS, or one late heartbeat starts an election",
+        )
+    if settings.election_timeout_max_ms <= settings.election_timeout_min_ms:
+        raise SettingsError(
+            "MUFAKAT_ELECTION_TIMEOUT_MAX_MS", "must be above MUFAKAT_ELECTION_TIMEOUT_MIN_MS to avoid split votes"
+        )
+    if settings.leader_wait_ms > settings.request_timeout_ms:
+        raise SettingsError("MUFAKAT_LEADER_WAIT_MS", "must not be above MUFAKAT_REQUEST_TIMEOUT_MS")
+    if settings.value_bytes_max >= settings.body_bytes_max:
+        raise SettingsError(
+            "MUFAKAT_VALUE_BYTES_MAX", "must be below MUFAKAT_BODY_BYTES_MAX: a request body is larger than its value"
+        )
+
+
+def _check_tls(settings: Settings) -> None:
+    for names in _REQUIRED_TOGETHER:
+        given = [name for name in names if getattr(settings, name)]
+        missing = [name for name in names if name not in given]
+        if given and missing:
+            raise SettingsError(
+                _BY_FIELD[missing[0]].variable, f"is required if {_BY_FIELD[given[0]].variable} is set"
+            )
+    if settings.tls_optional and not (settings.tls_cert or settings.peer_tls_cert):
+        raise SettingsError(
+            "MUFAKAT_TLS_OPTIONAL", "needs MUFAKAT_TLS_CERT or MUFAKAT_PEER_TLS_CERT: without them TLS is off"
+        )

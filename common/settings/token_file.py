@@ -1,0 +1,69 @@
+"""Reads the token file, which has one access token per line in the forms of `MUFAKAT_AUTH_TOKENS`.
+
+    # a comment
+    admin:3f9c0b7e1d
+    client name=orders prefix=orders: token=77a1c4d2e8
+
+One invalid line makes the whole file invalid, because skipping the line would revoke its token.
+Error messages never quote the file, which is secret.
+"""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from .env_file import decoded_lines
+from .parsers import SettingsError
+from .placeholders import is_placeholder
+from .tokens import Token, parse_entries, unnamed_in
+
+FILE_VARIABLE = "MUFAKAT_AUTH_TOKENS_FILE"
+FILE_BYTES_MAX = 1 << 20
+
+#: A secret may contain `#`, but no space.
+_COMMENT = re.compile(r"(?:^|\s)#.*")
+
+
+def read_lines(path: str) -> list[str]:
+    """Returns the file's lines. The last one is empty if the file ends with a line break. Raises SettingsError."""
+    try:
+        # Opening a named pipe would block forever.
+        if not Path(path).is_file():
+            raise SettingsError(FILE_VARIABLE, f"{path} is missing, or is not a file")
+        with open(path, "rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise SettingsError(FILE_VARIABLE, f"{path} cannot be read: {error.strerror}") from error
+    if len(data) > FILE_BYTES_MAX:
+        raise SettingsError(FILE_VARIABLE, f"{path} has more than {FILE_BYTES_MAX} bytes")
+    return decoded_lines(data)
+
+
+def tokens_in(lines: Sequence[str], fixed: Sequence[Token], earlier: Sequence[str] = ()) -> tuple[Token, ...]:
+    """Returns the tokens `fixed` of the setting, followed by those of the lines. Raises SettingsError.
+
+    Args:
+        earlier: the lines of the last valid version of the file. They show whether this version was cut.
+    """
+    if not any(map(str.strip, lines)):
+        # A failed `command > file` leaves an empty file. That must not lock out every client.
+        raise SettingsError(FILE_VARIABLE, "the file is empty; if it should have no tokens, write a line with `#`")
+    last = lines[-1]
+    if last.strip() and any(each.startswith(last) and each[len(last) :].strip() for each in earlier):
+        raise SettingsError(FILE_VARIABLE, f"line {len(lines)} seems cut; if it is complete, add a line break")
+    found = {token.secret: token for token in fixed}
+    unnamed = unnamed_in(fixed)
+    for number, line in enumerate(lines, 1):
+        text, place = _COMMENT.sub("", line), f"line {number}"
+        try:
+            if not "".join(text.split()).isprintable():
+                raise ValueError(f"{place} has an invisible character, or is not saved as UTF-8")
+            for token in parse_entries(text, unnamed, place):
+                if is_placeholder(token.secret):
+                    raise ValueError(f"the token of {place} is a placeholder like $NAME; write the secret itself")
+                # With two copies, deleting one of them would not revoke the token.
+                if found.setdefault(token.secret, token) is not token:
+                    raise ValueError(f"{place} repeats a token of an earlier line or of MUFAKAT_AUTH_TOKENS")
+        except ValueError as error:
+            raise SettingsError(FILE_VARIABLE, str(error)) from error
+    return tuple(found.values())

@@ -1,0 +1,1 @@
+"""Data structures and algorithms that never block the event loop for long."""

@@ -1,0 +1,1 @@
+"""The process and its operating system: signals, open files, disk space and processor time."""

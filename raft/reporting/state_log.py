@@ -1,0 +1,107 @@
+"""Logs changes of a replica's state: the current leader, and whether the disk is full.
+
+The current state is periodically compared with the last logged state, and only a difference is logged. Messages of
+one kind are rate-limited, so a flapping network or disk cannot flood the log. When the limit allows a message
+again, only the latest state is logged. A message about the leader also says how many leader changes were skipped.
+"""
+
+
+from typing import Protocol
+
+from mufakat_server.common.telemetry.logs import SPARSE_SECONDS, get_logger
+
+from ..core.types import NO_NODE, NodeId, Term
+from ..node_view import NodeView
+from .status import why_no_leader
+
+#: Minimum interval between messages about the leader. An election takes about this long.
+LEADER_PAUSE_MS = 1_000
+#: Minimum interval between "disk is full" messages. The recovery is logged immediately.
+FULL_PAUSE_MS = int(SPARSE_SECONDS * 1000)
+#: Minimum interval between checks. Checking after every Raft event would waste CPU time.
+CHECK_INTERVAL_MS = 20
+#: A warning is logged if the group has no leader for this many election timeouts.
+ELECTIONS_MAX = 4
+
+logger = get_logger("raft.node")
+
+
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    is_disk_full: bool
+
+    @property
+    def is_member(self) -> bool: ...
+
+
+class StateLog:
+    def __init__(self, node: _Node) -> None:
+        self._node = node
+        #: The earliest time for the next call of `observe`.
+        self.due_ms = node.now_ms()
+        self._leaderless_ms_max = ELECTIONS_MAX * node.core.config.election_timeout_max_ms
+        #: The last logged leader and term, or None if the last message was the warning that there is no leader.
+        self._logged_leader: tuple[NodeId, Term] | None = (NO_NODE, 0)
+        #: The total number of leader changes when a leader was last logged.
+        self._logged_changes = 0
+        self._leader_due_ms = node.now_ms()
+        #: The time since which this replica has known no leader, or None while it knows a leader.
+        self._leaderless_since_ms: int | None = None
+        self._logged_full = False
+        self._full_since_ms = 0
+        self._full_due_ms = node.now_ms()
+
+    def observe(self, now_ms: int) -> None:
+        """Logs the changes since the last call. The node calls it after handling events, once `due_ms` has passed."""
+        self.due_ms = now_ms + CHECK_INTERVAL_MS
+        state = self._node.core.state
+        if state.leader == NO_NODE:
+            self._observe_no_leader(now_ms)
+        else:
+            self._leaderless_since_ms = None
+            if self._logged_leader != (state.leader, state.term) and now_ms >= self._leader_due_ms:
+                self._log_leader(now_ms)
+        full = self._node.is_disk_full
+        if full != self._logged_full and (not full or now_ms >= self._full_due_ms):
+            self._log_full(full, now_ms)
+
+    def _log_leader(self, now_ms: int) -> None:
+        state = self._node.core.state
+        left_out = state.leader_changes - self._logged_changes - 1
+        self._logged_leader = (state.leader, state.term)
+        self._logged_changes = state.leader_changes
+        self._leader_due_ms = now_ms + LEADER_PAUSE_MS
+        fields = {"left_out": left_out} if left_out > 0 else {}
+        logger.info("the group has a leader", group=self._node.group, leader=state.leader, term=state.term, **fields)
+
+    def _observe_no_leader(self, now_ms: int) -> None:
+        if self._leaderless_since_ms is None:
+            self._leaderless_since_ms = now_ms
+        leaderless_ms = now_ms - self._leaderless_since_ms
+        node = self._node
+        # Warn once, and only after the time limit. Do not warn on a removed node, which normally has no leader.
+        if self._logged_leader is None or leaderless_ms < self._leaderless_ms_max or not node.is_member:
+            return
+        self._logged_leader = None
+        logger.warning(
+            "the group has no leader, for longer than an election should take",
+            group=node.group,
+            term=node.core.state.term,
+            for_ms=leaderless_ms,
+            reason=str(why_no_leader(node)),
+        )
+
+    def _log_full(self, full: bool, now_ms: int) -> None:
+        self._logged_full = full
+        if full:
+            self._full_since_ms, self._full_due_ms = now_ms, now_ms + FULL_PAUSE_MS
+            logger.error(
+                "the disk is full: this node refuses writes",
+                group=self._node.group,
+                advice="free some space; no data was lost, and the node resumes automatically",
+            )
+        else:
+            logger.warning(
+                "the disk has free space again", group=self._node.group, full_ms=now_ms - self._full_since_ms
+            )

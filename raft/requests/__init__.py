@@ -1,0 +1,1 @@
+"""The writes and reads that wait for a replica."""

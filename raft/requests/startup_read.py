@@ -1,0 +1,56 @@
+"""Performs the linearizable read that a node must complete after its start, before it is ready.
+
+The disk does not store the commit index, and the group may have committed more entries while the node was down.
+Until the read completes, the state machine may have old settings and an old log version (the set of commands that
+the group supports, see `raft.versions`).
+"""
+
+import asyncio
+from sys import maxsize
+from typing import Protocol
+
+from ..core.types import NO_NODE
+from ..node_view import NodeView
+from ..versions import Versions
+from .read_index import ReadIndexClient
+
+#: Event topic for `RaftNode.subscribe`, sent once: the read has completed, and `RaftNode.is_current` is now true.
+CURRENT_TOPIC = "raft.current"
+#: Maximum time to wait for the leader to raise the log version. An unreachable member can prevent that indefinitely.
+RAISE_WAIT_MS_MAX = 1_000
+
+
+class _Node(NodeView, Protocol):
+    """The attributes of `RaftNode` that this module uses."""
+
+    reads: ReadIndexClient
+    versions: Versions
+    is_current: bool
+
+
+class StartupRead:
+    def __init__(self, node: _Node) -> None:
+        self._node = node
+        self._read: asyncio.Future[int] | None = None
+        #: When the read completed; None until then.
+        self._completed_ms: int | None = None
+
+    def advance(self, now_ms: int) -> None:
+        """Starts the read, or checks whether it is done. The node calls this regularly until `is_current` is true."""
+        node = self._node
+        if self._read is None and node.core.state.leader != NO_NODE:
+            self._read = asyncio.get_running_loop().create_future()
+            # The read fails if the node stops. Fetch the exception, or asyncio logs it as "never retrieved".
+            self._read.add_done_callback(asyncio.Future.exception)
+            # Use no deadline. Each retry would get a higher read index, so a lagging node might never finish in time.
+            node.reads.add(self._read, give_up_ms=maxsize)
+            node.wake()
+        if self._read is None or not self._read.done() or node.closed is not None:
+            return
+        if self._completed_ms is None:
+            self._completed_ms = now_ms
+        # If the log version is about to rise, as in a new group, wait. The old version would reject newer commands.
+        if node.versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
+            return
+        node.is_current = True
+        node.applier.announce(CURRENT_TOPIC, None)

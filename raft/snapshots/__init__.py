@@ -1,0 +1,1 @@
+"""Takes, sends and restores the snapshots of a replica. `raft.storage` has their files."""

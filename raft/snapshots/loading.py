@@ -1,0 +1,99 @@
+"""Tracks the startup of a node, which restores its snapshot and then replays the log entries after it.
+
+    start ──snapshot restored──> replay ──the last entry from disk is applied──> loaded
+
+A node takes part in Raft from the start, even as leader, because a vote depends only on the state on disk. So when
+all nodes restart, they elect a leader while they restore their snapshots. The leader reports which entries are
+committed, so the replay can begin right after the restore. A node that is still restoring waits longer before it
+starts an election, so that a loaded node is elected if possible.
+
+Clients are served only after the node's first linearizable read (`raft.requests.startup_read`).
+"""
+
+from collections.abc import Callable
+from random import Random
+from typing import Protocol
+
+from ..config import NodeConfig
+from ..core.raft import RaftCore
+from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
+from ..errors import RaftError, StillLoading
+from ..node_view import NodeView
+from ..storage import Recovered
+from .snapshotter import Snapshotter
+
+#: The reason for "not ready" until the node's first linearizable read has completed.
+CATCHING_UP = "it has just started and is catching up with the group"
+
+
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    snapshotter: Snapshotter
+    is_loading: bool
+    is_current: bool
+    why_loading: Callable[[], RaftError | None]
+
+    def expect(self, snapshot: SnapshotMeta) -> None: ...
+
+
+def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:
+    return RaftCore(
+        config.core,
+        Configuration(voters=tuple(sorted(config.voters))),
+        random=Random(random.getrandbits(64)),
+        now_ms=now_ms,
+        hard_state=recovered.hard_state,
+        snapshot=recovered.snapshot,
+        entries=recovered.entries,
+    )
+
+
+class Loading:
+    """Keeps `RaftNode.is_loading` true until the state machine contains everything that was on disk."""
+
+    def __init__(self, node: _Node, recovered: Recovered) -> None:
+        self._node = node
+        self._snapshot = recovered.snapshot
+        log = node.core.log
+        self._first: Index = log.snapshot.index
+        self._last: Index = log.last_index
+        node.is_loading, node.why_loading = True, self.refusal
+        if self._snapshot is not None:
+            node.expect(self._snapshot)
+
+    def begin(self) -> None:
+        if self._snapshot is not None:
+            self._node.snapshotter.load(self._snapshot)
+        self.update()
+
+    def update(self) -> None:
+        """Clears `is_loading` if the snapshot is restored and all recovered entries are applied."""
+        node = self._node
+        # A leader may have truncated entries that were read from disk. Do not wait for those entries.
+        last = min(self._last, node.core.log.last_index)
+        if node.snapshotter.restoring is None and node.applier.applied_index >= last:
+            node.is_loading = False
+
+    @property
+    def not_ready_reason(self) -> str:
+        """The current loading step and its progress, or "" if the node is not restoring or replaying."""
+        node = self._node
+        if not node.is_loading:
+            return ""
+        if node.snapshotter.restoring is not None:
+            return node.snapshotter.not_ready_reason
+        if node.core.log.commit_index <= node.applier.applied_index:
+            # Nothing is being replayed now. The node waits for a leader to report which entries are committed.
+            return ""
+        done = (node.applier.applied_index - self._first) / max(1, self._last - self._first)
+        return f"the log is being replayed: {done:.0%}"
+
+    def refusal(self) -> StillLoading | None:
+        """Returns the error for a request that timed out because the node is starting, or None in other cases."""
+        node = self._node
+        is_catching_up = not node.is_current and node.core.state.leader != NO_NODE
+        cause = self.not_ready_reason or (CATCHING_UP if is_catching_up else "")
+        if not cause:
+            return None
+        return StillLoading(f"this node cannot serve yet ({cause}); use another node, or try again")

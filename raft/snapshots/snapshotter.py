@@ -1,0 +1,297 @@
+"""Takes, sends, receives and restores the snapshots of one replica (Raft paper, section 7; thesis 5).
+
+    take     The state machine is copied in one step. The copy is encoded in slices on the event loop, so that
+             heartbeats are not delayed. A thread writes the file, and then the log is compacted.
+    send     The newest file is sent to a follower in chunks, and can be resumed (`raft.snapshots.transfer`).
+    receive  Chunks go to a temporary file. Then the Raft core (the protocol logic) gets the InstallSnapshot.
+    restore  After the log is reset to the snapshot, a thread rebuilds the state machine. The node still replies to
+             heartbeats, but committed entries wait until the restore is done.
+    load     A restore from the node's own snapshot at startup (`raft.snapshots.loading`).
+
+A node takes one snapshot at a time, and restores one at a time. A failed snapshot or transfer is retried later.
+"""
+
+import asyncio
+import queue
+from collections.abc import Coroutine, Iterator
+from contextlib import suppress
+from enum import Enum, auto
+from itertools import chain
+from typing import Any, Protocol
+
+from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.threads import Queue
+
+from ..core import catching_up, snapshotting
+from ..core.messages import InstallSnapshot
+from ..core.types import Index, SnapshotMeta
+from ..disk import DiskClosed
+from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
+from ..requests.proposals import Proposals
+from ..storage import Storage, StorageError
+from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
+from .yielding import PAUSE_SECONDS, in_slices
+
+#: Maximum number of chunks that are encoded but not written yet.
+ENCODED_MAX = 16
+#: Applying entries is measured in *work units* (about 10 us each), and enough work triggers a snapshot. The
+#: threshold is at least the size of the last snapshot divided by `BYTES_PER_WORK`, which estimates its cost.
+#: With a fixed threshold, a busy node with a large state would spend most of its time on snapshots.
+BYTES_PER_WORK = 128
+#: After a failed snapshot, the next attempt waits for this many more entries.
+RETRY_ENTRIES = 1_000
+
+logger = get_logger("raft.snapshots")
+
+
+class _Ending(Enum):
+    """The marker that the writer thread receives after the last chunk."""
+
+    WHOLE = auto()
+    ABANDONED = auto()
+
+
+_Encoded = Queue[bytes | _Ending]
+
+
+class SnapshotAbandoned(StorageError):
+    """The snapshot in progress was aborted. The log is unchanged."""
+
+
+class _Node(TransferNode, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    machine: Any
+    proposals: Proposals
+    is_loading: bool
+
+    def on_restored(self, snapshot: SnapshotMeta) -> None: ...
+
+
+class Snapshotter:
+    """Manages the snapshots of a `RaftNode`. All public methods run on the node's event loop."""
+
+    def __init__(self, node: _Node, storage: Storage, transport: Transport) -> None:
+        self._node = node
+        self._storage = storage
+        self._sending = SnapshotSending(node, storage, transport)
+        self._receiving = SnapshotReceiving(node, storage)
+        self.taking = False
+        self._not_before: Index = 0
+        #: The work units counted up to the last snapshot or restore, and the size of the last snapshot in bytes.
+        self._work_before = self._bytes = 0
+        #: True while the in-memory log retains extra entries for followers that are catching up.
+        self.retains_extra_entries = False
+        #: The snapshot that the state machine is being restored from, or None.
+        self.restoring: SnapshotMeta | None = None
+        #: This node's own snapshot, which it loaded at startup.
+        self._own: SnapshotMeta | None = None
+        #: The fraction of the snapshot that the state machine has read. The restoring thread sets it.
+        self._restored_fraction = 0.0
+        self._is_stopping = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        #: Counters for the status page.
+        self.taken = self.installed = 0
+
+    @property
+    def sent(self) -> int:
+        """Number of snapshots that were delivered to followers."""
+        return self._sending.sent
+
+    async def stop(self) -> None:
+        self._is_stopping = True
+        tasks = tuple(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # Taking
+
+    def copy(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
+        """Copies the state machine as of the last applied entry. Returns the metadata and the chunks, which may be
+        consumed while newer entries are applied. Returns None while a snapshot is not possible."""
+        node = self._node
+        index = node.applier.applied_index
+        if self.restoring is not None or node.core.log.term_at(index) is None:
+            return None
+        if not snapshotting.may_take(node.core, index):
+            return None
+        meta = snapshotting.meta_at(node.core, index, node.applier.applied_time_ms)
+        return meta, node.machine.snapshot()
+
+    def maybe_take(self) -> bool:
+        """Starts a snapshot if the log since the last snapshot exceeds a threshold. Returns True if it started."""
+        node = self._node
+        index = node.applier.applied_index
+        if self.taking or index < self._not_before or node.is_loading:
+            return False
+        config, entries = node.config, index - node.core.log.snapshot.index
+        work_max = max(config.snapshot_work, self._bytes // BYTES_PER_WORK)
+        few = entries < config.snapshot_entries and node.applier.work - self._work_before < work_max
+        if few and self._storage.bytes_since_snapshot < config.snapshot_bytes:
+            return False
+        copied = self.copy() if entries else None
+        if copied is None:
+            return False
+        self.taking = True
+        self._work_before = node.applier.work
+        self._start(self._take(*copied), "take a snapshot")
+        return True
+
+    async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+        node = self._node
+        encoded: _Encoded = node.disk.threads.queue(ENCODED_MAX)
+        # Compact the log on disk even if a follower is catching up: it gets its entries from the in-memory log.
+        retain_from = self._retain_from(meta.index)
+        writing = asyncio.ensure_future(
+            node.disk.save_snapshot(meta, _drain(encoded), compact_index=retain_from - 1)
+        )
+        writing.add_done_callback(lambda done: done.cancelled() or done.exception())
+        whole = False
+        try:
+            whole = await _encode(self._counted(chunks), encoded, writing)
+            await writing
+        except StorageError as error:
+            logger.warning("no snapshot was taken", group=node.group, error=str(error))
+            self._not_before = meta.index + RETRY_ENTRIES
+            return
+        finally:
+            self.taking = False
+            if not whole:
+                _abandon(encoded)
+        self.taken += 1
+        if meta.index > node.core.log.snapshot.index:
+            # Compact the in-memory log, unless a newer snapshot from the leader was installed in the meantime.
+            retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
+            self.retains_extra_entries = needed_from < retain_from
+            node.core.snapshot_taken(meta, min(retain_from, needed_from))
+        logger.info("snapshot taken", group=node.group, index=meta.index)
+
+    def _counted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        size = 0
+        for chunk in chunks:
+            size += len(chunk)
+            yield chunk
+        self._bytes = size
+
+    def _retain_from(self, index: Index) -> Index:
+        """Returns the first index that the log must retain after a snapshot up to `index`."""
+        config = self._node.config
+        return self._node.core.log.first_within(
+            index, entries_max=config.snapshot_retain_entries, bytes_max=config.snapshot_retain_bytes_max
+        )
+
+    def release_log(self) -> None:
+        """Drops the entries kept for lagging followers, once they have caught up or the leader gives up on them."""
+        core = self._node.core
+        retain_from = self._retain_from(core.log.snapshot.index)
+        if catching_up.needed_from(core) >= retain_from:
+            self.retains_extra_entries = False
+            snapshotting.compact(core, core.log.snapshot, retain_from)
+
+    # Sending and receiving
+
+    def send(self, message: InstallSnapshot) -> None:
+        """Starts sending the newest snapshot to `message.to`. The outcome is reported to the core."""
+        self._start(self._sending.begin(message), f"send a snapshot to {message.to}")
+
+    async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
+        return await self._receiving.receive(chunk)
+
+    @property
+    def not_ready_reason(self) -> str:
+        """Describes the progress of receiving or restoring a snapshot. "" if neither is happening."""
+        if self.restoring is None:
+            return self._receiving.not_ready_reason
+        whose = "this node's" if self.restoring is self._own else "the leader's"
+        return f"{whose} snapshot is being restored: {self._restored_fraction:.0%}"
+
+    # Restoring
+
+    def load(self, snapshot: SnapshotMeta) -> None:
+        """Restores the state machine from this node's own snapshot at startup."""
+        self._own = snapshot
+        self.restore(snapshot)
+
+    def restore(self, snapshot: SnapshotMeta) -> None:
+        """Starts rebuilding the state machine from `snapshot`. No entries are applied until the rebuild is done."""
+        again = self.restoring is not None
+        self.restoring = snapshot
+        self._node.proposals.on_snapshot_installed(snapshot.index)
+        if not again:
+            self._start(self._restore(), "restore a snapshot")
+
+    async def _restore(self) -> None:
+        node = self._node
+        wanted = None
+        while wanted != self.restoring:
+            wanted = self.restoring
+            await node.disk.run_aside(self._load)
+        assert wanted is not None
+        self.restoring = None
+        self._work_before = node.applier.work
+        if wanted is self._own:
+            logger.info("snapshot loaded", group=node.group, index=wanted.index)
+        else:
+            self.installed += 1
+            logger.info("snapshot installed", group=node.group, index=wanted.index)
+        node.on_restored(wanted)
+
+    def _load(self) -> None:
+        loaded = self._storage.load_snapshot()
+        assert loaded is not None, "the log starts at a snapshot"
+        self._node.machine.restore(self._observed(loaded[1], self._storage.snapshot_bytes))
+
+    def _observed(self, chunks: Iterator[bytes], size: int) -> Iterator[bytes]:
+        """Yields the chunks and records the progress, on the restoring thread. Aborts if the node is stopping."""
+        read = 0
+        for chunk in chunks:
+            if self._is_stopping:
+                raise DiskClosed("the snapshot was aborted")
+            yield chunk
+            read += len(chunk)
+            self._restored_fraction = min(1.0, read / size)
+        self._bytes = read
+
+    def _start(self, work: Coroutine[None, None, None], name: str) -> None:
+        task = asyncio.create_task(work, name=f"{self._node.group}: {name}")
+        self._tasks.add(task)
+        task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        error = None if task.cancelled() else task.exception()
+        # Ignore DiskClosed: either the node is stopping, or a disk error has already been reported to it.
+        if error is not None and not isinstance(error, DiskClosed):
+            self._node.fail(error)
+
+
+async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.Future[None]) -> bool:
+    """Moves the chunks into the writer's queue, in time slices. Returns False if the writer stopped first."""
+    whole: Iterator[bytes | _Ending] = chain(chunks, (_Ending.WHOLE,))
+    async for chunk in in_slices(whole):
+        while encoded.full() and not writing.done():  # noqa: ASYNC110 - the other end is a thread
+            await asyncio.sleep(PAUSE_SECONDS)
+        if writing.done():
+            return False
+        encoded.put_nowait(chunk)
+    return True
+
+
+def _abandon(encoded: _Encoded) -> None:
+    """Makes the writer abort the snapshot. Discards queued chunks if the queue is full."""
+    while True:
+        try:
+            encoded.put_nowait(_Ending.ABANDONED)
+            return
+        except queue.Full:
+            with suppress(queue.Empty):
+                encoded.get_nowait()
+
+
+def _drain(encoded: _Encoded) -> Iterator[bytes]:
+    """Yields the chunks on the writer thread. Raises if the snapshot was aborted, so no partial file is kept."""
+    while (item := encoded.get()) is not _Ending.WHOLE:
+        if item is _Ending.ABANDONED:
+            raise SnapshotAbandoned("the snapshot was aborted")
+        yield item

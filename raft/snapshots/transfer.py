@@ -1,0 +1,211 @@
+"""Transfers a snapshot file from the leader to a follower, in chunks with a CRC each (Raft paper, section 7).
+
+    leader    sends its newest file, starting at the offset that the follower requests. A new transfer to the same
+              follower replaces the previous transfer.
+    follower  writes the chunks to a temporary file. After the last chunk, it passes the InstallSnapshot message to
+              its *core*, the Raft algorithm without I/O.
+
+Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.
+The leader stops after a rejection, a broken connection or too many replies without progress, or when its core no
+longer needs the transfer. The core would retry a failed transfer immediately. So this module waits, with exponential
+backoff, before it reports a failure to the core.
+"""
+
+import asyncio
+from collections.abc import Coroutine
+from functools import partial
+from typing import Protocol
+from zlib import crc32
+
+from msgspec.structs import replace
+
+from mufakat_server.common.telemetry.logs import get_logger
+
+from ..config import NodeConfig
+from ..core import snapshotting
+from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
+from ..core.types import NodeId
+from ..disk import DiskQueue
+from ..node_view import NodeView
+from ..peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
+from ..storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
+
+CHUNK_BYTES = 256 << 10
+#: Maximum number of replies per transfer that do not advance the offset. A first reply with offset 0 counts too.
+SETBACKS_MAX = 4
+#: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
+PAUSE_SECONDS_MIN = 0.05
+PAUSE_SECONDS_MAX = 5.0
+
+logger = get_logger("raft.snapshots")
+
+
+class TransferNode(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    config: NodeConfig
+    disk: DiskQueue
+
+    def receive(self, message: PeerMessage) -> None: ...
+
+    async def call(self, message: Message, timeout_s: float) -> Message | None: ...
+
+    def fail(self, error: BaseException) -> None: ...
+
+
+class TransferFailed(Exception):
+    """The follower did not receive the snapshot. The message gives the reason."""
+
+
+class SnapshotSending:
+    def __init__(self, node: TransferNode, storage: Storage, transport: Transport) -> None:
+        self._node = node
+        self._storage = storage
+        self._transport = transport
+        #: The active transfer to each follower. A running transfer stops when a newer transfer replaces it here.
+        self._active: dict[NodeId, InstallSnapshot] = {}
+        #: The last backoff and the last logged error for each follower. A repeated error is logged only once.
+        self._pause_seconds: dict[NodeId, float] = {}
+        self._logged: dict[NodeId, str] = {}
+        #: Number of completed transfers.
+        self.sent = 0
+
+    def begin(self, message: InstallSnapshot) -> Coroutine[None, None, None]:
+        """Makes `message` the active transfer to its follower. Returns the coroutine that performs the transfer."""
+        self._active[message.to] = message
+        return self._run(message)
+
+    async def _run(self, message: InstallSnapshot) -> None:
+        node = self._node
+        try:
+            reply = await self._stream(message)
+        except CorruptSnapshot as error:
+            node.fail(error)
+            return
+        except (TransferFailed, ConnectionError, TimeoutError) as failure:
+            await self._back_off(message, str(failure) or type(failure).__name__)
+            self._report(message, delivered=False)
+            return
+        delivered = isinstance(reply, InstallSnapshotReply)
+        if delivered:
+            self.sent += 1
+            self._pause_seconds.pop(message.to, None)
+            self._logged.pop(message.to, None)
+        self._report(message, delivered=delivered)
+        if reply is not None:
+            node.receive(reply)
+
+    async def _stream(self, message: InstallSnapshot) -> InstallSnapshotReply | AppendEntriesReply | None:
+        """Sends the chunks and returns the reply of the follower's core. Returns None for an obsolete transfer."""
+        disk, core = self._node.disk, self._node.core
+        reader = await disk.run_aside(self._storage.open_snapshot)
+        if reader is None:
+            raise TransferFailed("there is no snapshot")
+        newest = replace(message, snapshot=reader.meta)
+        offset, data, setbacks = 0, b"", 0
+        try:
+            while self._is_wanted(message):
+                chunk = SnapshotChunk(newest, reader.id, reader.size, offset, data, crc32(data))
+                answer = await self._transport.send_chunk(chunk)
+                if answer.reply is not None:
+                    return answer.reply
+                if answer.refusal:
+                    raise TransferFailed(answer.refusal)
+                if answer.next_offset > offset:
+                    snapshotting.on_advanced(core, message.to, answer.next_offset / reader.size)
+                else:
+                    setbacks += 1
+                    if setbacks > SETBACKS_MAX:
+                        raise TransferFailed("the follower's replies show no progress")
+                offset = answer.next_offset
+                data = await disk.run_aside(partial(reader.read, offset, CHUNK_BYTES))
+        finally:
+            reader.close()
+        return None
+
+    async def _back_off(self, message: InstallSnapshot, why: str) -> None:
+        peer = message.to
+        if why != self._logged.get(peer):
+            self._logged[peer] = why
+            logger.info("snapshot transfer failed", group=self._node.group, peer=peer, error=why)
+        pause = min(2 * self._pause_seconds.get(peer, PAUSE_SECONDS_MIN / 2), PAUSE_SECONDS_MAX)
+        self._pause_seconds[peer] = pause
+        await asyncio.sleep(pause)
+
+    def _report(self, message: InstallSnapshot, *, delivered: bool) -> None:
+        """Reports the outcome to the core, unless the core no longer needs this transfer."""
+        wanted = self._is_wanted(message)
+        if self._active.get(message.to) is message:
+            del self._active[message.to]
+        if wanted:
+            self._node.core.snapshot_sent(message.to, delivered=delivered, now_ms=self._node.core.now_ms)
+            self._node.wake()
+
+    def _is_wanted(self, message: InstallSnapshot) -> bool:
+        return self._active.get(message.to) is message and snapshotting.is_wanted(self._node.core, message)
+
+
+class SnapshotReceiving:
+    def __init__(self, node: TransferNode, storage: Storage) -> None:
+        self._node = node
+        self._storage = storage
+        #: The InstallSnapshot message in the most recently received chunk.
+        self._message: InstallSnapshot | None = None
+        #: The part of that snapshot that is on disk.
+        self._fraction = 0.0
+        #: The size of that snapshot in bytes if the disk has no space for it; otherwise 0.
+        self._no_space_bytes = 0
+
+    @property
+    def not_ready_reason(self) -> str:
+        """The reason why a snapshot from the leader is still incomplete, or "" if no snapshot is pending."""
+        if self._message is None or not snapshotting.would_install(self._node.core, self._message):
+            return ""
+        if self._no_space_bytes:
+            return (
+                f"not enough disk space for the leader's snapshot of {self._no_space_bytes} bytes; free some space, "
+                "and the transfer resumes automatically"
+            )
+        return f"the leader's snapshot is being received: {self._fraction:.0%}"
+
+    async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
+        """Handles a chunk from the leader. An empty chunk asks for the offset at which to start. Raises DiskClosed
+        if this node's disk queue has failed or is closed."""
+        run_aside, storage = self._node.disk.run_aside, self._storage
+        if not snapshotting.would_install(self._node.core, chunk.message):
+            return await self._pass_to_core(chunk.message, 0)
+        self._message = chunk.message
+        try:
+            if chunk.data:
+                offset = await run_aside(
+                    lambda: storage.receive_snapshot(chunk.snapshot_id, chunk.offset, chunk.data, chunk.checksum)
+                )
+                self._on_space_available()
+            else:
+                offset = await run_aside(lambda: storage.received_bytes(chunk.snapshot_id))
+            self._fraction = offset / max(1, chunk.size)
+            if offset < chunk.size:
+                return SnapshotChunkReply(offset)
+            meta = await run_aside(lambda: storage.finish_snapshot(chunk.snapshot_id))
+        except RejectedChunk as rejected:
+            return SnapshotChunkReply(rejected.expected_offset)
+        except DiskFull:
+            return self._reject_for_space(chunk.size)
+        return await self._pass_to_core(replace(chunk.message, snapshot=meta), chunk.size)
+
+    def _reject_for_space(self, size: int) -> SnapshotChunkReply:
+        if not self._no_space_bytes:
+            logger.warning("no disk space for the leader's snapshot", group=self._node.group, bytes=size)
+        self._no_space_bytes = size
+        return SnapshotChunkReply(0, refusal="the follower has no disk space for the snapshot")
+
+    def _on_space_available(self) -> None:
+        if self._no_space_bytes:
+            self._no_space_bytes = 0
+            logger.info("there is disk space for the leader's snapshot again", group=self._node.group)
+
+    async def _pass_to_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
+        reply = await self._node.call(message, self._node.config.request_timeout_ms / 1000)
+        if isinstance(reply, InstallSnapshotReply | AppendEntriesReply):
+            return SnapshotChunkReply(next_offset, reply)
+        return SnapshotChunkReply(next_offset, refusal="the follower did not reply in time")

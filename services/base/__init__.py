@@ -1,0 +1,1 @@
+"""The parts on which all three services build."""

@@ -1,0 +1,173 @@
+"""Defines `Call`, through which an API handler (an operation) accesses its request, independent of the protocol.
+
+    result = await call.replicate(Release(...))
+    machine = await call.linearizable()
+
+Each protocol has a subclass (see `services.protocols.http`). If the client disconnects, the operation's coroutine is
+cancelled. The effect depends on what the operation is doing:
+
+    `replicate`               the command continues without the client
+    `linearizable`            the read is abandoned
+    waiting, e.g. for a lock  the service proposes a command that cancels the wait, and retries until it is applied
+    serving a cached value    cannot be cancelled, because it never awaits
+"""
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes, Token
+from mufakat_server.services.base.replicated.envelope import Command, fingerprint, propose
+from mufakat_server.services.base.replicated.key_archive import TOKEN_SEPARATOR
+from mufakat_server.services.base.replicated.machine import machine_of
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.node import RaftNode
+    from mufakat_server.services.base.node.context import NodeContext
+
+#: Maximum credit (flow control): the number of further events that a streaming client allows the node to send.
+CREDIT_MAX = 1_000_000
+#: The largest timeout of a request has 15 digits, so it is exact in languages that have only floats.
+TIMEOUT_DIGITS_MAX = 15
+
+_KEY = re.compile(r"[\x20-\x7e]{1,128}")
+
+
+class Call(ABC):
+    """One request: its client, its idempotency key, and access to the Raft groups of this node."""
+
+    __slots__ = ("context", "deadline_ms", "group", "has_large_answer", "on_undelivered", "token", "undo")
+
+    #: The protocol's name in the audit log.
+    protocol: ClassVar[str] = "http"
+    #: True if the client stays connected after this call has ended.
+    stays_connected: ClassVar[bool] = False
+
+    def __init__(self, context: "NodeContext", group: str, token: Token | None = None) -> None:
+        self.context = context
+        #: The client's access token. None if authentication is off, or if the request needs no token and has none.
+        self.token = token
+        #: The Raft group of the operation. Empty for an operation that every node serves.
+        self.group = group
+        #: The time until which the client waits, or 0 if the request does not say (`raft.requests.deadlines`).
+        self.deadline_ms = 0
+        #: A read sets this if its response should be sent in slices. The response may then be rejected with 429.
+        self.has_large_answer = False
+        #: An operation sets this callback to undo its effect if the response cannot be delivered.
+        self.undo: Callable[[], None] | None = None
+        #: Called if a command's result arrives after the call was cancelled, unless the call has an idempotency key.
+        self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
+
+    @property
+    @abstractmethod
+    def given_key(self) -> str | None:
+        """The idempotency key as the client sent it, not validated."""
+
+    @property
+    def prefixes(self) -> Prefixes:
+        """The client may see only names (of keys, locks and queues) that start with one of these prefixes."""
+        return ALL_NAMES if self.token is None else self.token.prefixes
+
+    @property
+    @abstractmethod
+    def asked_from(self) -> str | None:
+        """The address of the client."""
+
+    @property
+    def accept(self) -> str:
+        """The media types that the client prefers, as in an `Accept` header. Empty if it has no preference."""
+        return ""
+
+    @abstractmethod
+    def is_disconnected(self) -> bool:
+        """Returns True if the client has disconnected, even if the event loop has not noticed that yet."""
+
+    def is_behind_others(self) -> bool:
+        """Returns True if earlier commands of this client are still waiting to be proposed."""
+        return False
+
+    async def wait_credit(self) -> int:
+        """Waits until the client accepts more events, and returns how many (at least 1). A streaming operation
+        calls this so that it does not take more items than it can send."""
+        return CREDIT_MAX
+
+    @property
+    def connection_state(self) -> dict[type, Any]:
+        """A dict in which operations keep objects, by class, until the connection ends. Not kept over plain HTTP."""
+        return {}
+
+    def on_disconnect(self, do: Callable[[], None]) -> None:
+        """Registers `do` to run when the client disconnects, even if this call has ended by then.
+
+        Raises:
+            ApiError: the protocol has no lasting connection.
+        """
+        raise bad_request("This operation is available only on the WebSocket stream.")
+
+    def check_same_origin(self) -> None:
+        """Raises `ApiError` (403) if a browser sent this GET on behalf of another site. Every GET that has side
+        effects must call this, because any web page can make a visitor's browser send a GET."""
+        return None
+
+    @property
+    def idempotency_key(self) -> str | None:
+        """The validated idempotency key, if the request has one. Raises `ApiError` (400) if it is invalid."""
+        key = self.given_key
+        if key is not None and not _KEY.fullmatch(key):
+            raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
+        if key is not None and self.token is not None and self.token.is_limited:
+            # Two teams, each with its own limited token, could choose the same key. So prepend the token's name.
+            return f"{self.token.name}{TOKEN_SEPARATOR}{key}"
+        return key
+
+    def node(self, group: str = "") -> "RaftNode":
+        """Returns this node's replica of `group`, by default the group of the operation. Raises `ApiError` (503) if
+        the data of that replica is damaged."""
+        return self.context.nodes[group or self.group]
+
+    def replicate(
+        self, command: Command, *, step: int = 0, group: str = ""
+    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        """Proposes `command`. The coroutine returns its result after it is committed and this node has applied it.
+
+        If one request needs several commands, number them with `step`. Each step gets its own idempotency key.
+
+        Raises:
+            NotKnownToAll: the command needs a newer log format than some members support.
+            RaftError: see `RaftNode.propose`.
+            ApiError: 400, the idempotency key is invalid.
+        """
+        return self.replicate_at(self.node(group), command, step=step)
+
+    def replicate_at(
+        self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
+        by a shorter wait time), pass the original as `asked`, so that a retry is recognized as the same request."""
+        if self.given_key is None:
+            return propose(node, command, on_undelivered=self.on_undelivered, deadline_ms=self.deadline_ms)
+        key = self.idempotency_key
+        if step:
+            # Append the step after a NUL. A client's key is printable, so it cannot collide with this key.
+            key = f"{key}\0{step}"
+        return propose(
+            node, command, key=key, fingerprint=fingerprint(asked or command), deadline_ms=self.deadline_ms
+        )
+
+    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+        """Like `replicate`, but ignores the idempotency key. Use it for reads that go through the log: a retry
+        should return the current value, and storing values would overfill the idempotency table."""
+        return propose(self.node(), command, deadline_ms=self.deadline_ms)
+
+    async def linearizable(self, group: str = "") -> Any:
+        """Waits until this node has applied all writes that were acknowledged before this call, and returns the
+        service's state machine. Read from it before the next `await`.
+
+        Raises:
+            RaftError: see `RaftNode.read_index`.
+        """
+        node = self.node(group)
+        await node.read_index(self.deadline_ms)
+        return machine_of(node).inner

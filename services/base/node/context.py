@@ -1,0 +1,113 @@
+"""Defines `NodeContext`, through which operations reach the node's groups, settings, metrics and environment."""
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from mufakat_server.common.byte_budget import ByteBudget
+from mufakat_server.common.loop_budget import BODY_BUDGET_BYTES, LoopBudget
+from mufakat_server.common.net.connection_usage import OpenConnection
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.tokens import Tokens
+from mufakat_server.common.system.disk_space import DiskSpace
+from mufakat_server.common.system.runtime import Background
+from mufakat_server.common.telemetry.history import History
+from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.requests.flow_control import NodeQuotas
+
+from .environment import SYSTEM, Environment
+from .event_loop_pauses import LoopPauses
+from .tls_setup import Encryption
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.node import RaftNode
+
+    from .damaged import DamagedGroup
+    from .start_gate import StartGate
+
+#: Total size of the large cache requests, and of the large responses, in progress over HTTP and streams. A request
+#: needs about three times its size in memory. A response usually needs none, because it refers to stored values.
+LARGE_REQUESTS_BYTES_MAX, LARGE_RESPONSES_BYTES_MAX = 128 << 20, 512 << 20
+
+
+@dataclass(slots=True)
+class NodeContext:
+    settings: Settings
+    metrics: Metrics
+    #: The boot id: a random id of this run of the node's process.
+    boot: str
+    #: The replicas on this node, by group.
+    nodes: Mapping[str, "RaftNode"]
+    #: Clocks, random number generator and file system.
+    environment: Environment = SYSTEM
+    encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
+    #: The groups that this node does not serve because their data is damaged.
+    damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
+    #: The groups whose requests must wait until this node has caught up after its start. Usually empty.
+    starting: dict[str, "StartGate"] = field(default_factory=dict)
+    #: The last successful measurement of the space on the data directory's file system.
+    disk_space: DiskSpace | None = None
+    #: An error text if another node has the same id, otherwise empty.
+    namesake: str = ""
+    serves_redis: bool = False
+    #: Why the Redis port is closed although it is enabled, and how to open it.
+    redis_problem: str | None = None
+    #: Why the token file is unusable, otherwise empty.
+    token_file_problem: str = ""
+    cluster: ClusterId = field(default_factory=ClusterId)
+    #: The local (not replicated) state of each service, keyed by its class.
+    parts: dict[type, Any] = field(default_factory=dict)
+    #: For each client port, a function that returns its open connections.
+    connections: list[Callable[[], Iterable[OpenConnection]]] = field(default_factory=list)
+    node_id: str = field(init=False)
+    tokens: Tokens = field(init=False)
+    #: Samples of this node's metrics from the last minutes.
+    history: History = field(init=False)
+    loop_pauses: LoopPauses = field(init=False)
+    #: Each client has a quota of pending writes. This object holds the state that all these quotas share.
+    sharing: NodeQuotas = field(init=False)
+    #: Tasks that outlive the request that started them.
+    background: Background = field(default_factory=Background)
+    #: Spreads the decoding of large request bodies over iterations of the event loop.
+    body_budget: LoopBudget = field(default_factory=lambda: LoopBudget(BODY_BUDGET_BYTES))
+    large_requests: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_REQUESTS_BYTES_MAX))
+    large_responses: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_RESPONSES_BYTES_MAX))
+    _waiter_numbers: "count[int]" = field(default_factory=count)
+
+    def __post_init__(self) -> None:
+        self.node_id = self.settings.node_id
+        self.tokens = Tokens(self.settings.auth_tokens, has_file=bool(self.settings.auth_tokens_file))
+        self.history = History(self.environment.clock_ms())
+        self.loop_pauses = LoopPauses(self.environment, self.metrics.event_loop_pause_seconds.observe)
+        self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
+
+    @property
+    def data_dir(self) -> str:
+        return os.path.abspath(self.settings.data_dir)
+
+    @property
+    def waiter_prefix(self) -> str:
+        """The prefix of the ids of waiting requests, such as a blocked acquire. It is unique to this process."""
+        return f"{self.settings.node_id}:{self.boot}:"
+
+    async def wait_started(self, group: str, deadline_ms: int) -> None:
+        """Waits until the group's replica has caught up after startup. Returns at once if it already has.
+
+        Raises:
+            RaftError: see `StartGate.wait`.
+        """
+        if group in self.starting:
+            await self.starting[group].wait(deadline_ms)
+
+    def note_client_left(self, operation: str, group: str) -> None:
+        """Counts an aborted request as failed if the group has no leader. Otherwise the metrics would show no
+        failures for clients whose timeout is shorter than the node's wait for a leader."""
+        if group in self.nodes and not self.nodes[group].core.state.leader:
+            self.metrics.given_up[operation, group] += 1
+
+    def new_waiter_id(self) -> str:
+        """Returns an id that is unique across the cluster and across restarts."""
+        return f"{self.waiter_prefix}{next(self._waiter_numbers)}"

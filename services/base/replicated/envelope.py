@@ -1,0 +1,130 @@
+"""Encodes commands as log entries, and proposes them. Every write of every service goes through `propose`.
+
+    [op, [field, ...], idempotency key or nil, fingerprint or nil]          (msgpack)
+
+`services.base.replicated.machine` decodes the entry. Several encoded commands can be batched in one entry:
+
+    ["shared", [bytes, ...], nil, nil]
+
+A group's *log version* tells which commands and fields all its members support. A special entry raises it.
+`propose` rejects a command that needs a higher version than this node has applied. This local check is enough: an
+applied entry is committed, so every node applies the version change before the new command.
+"""
+
+from collections.abc import Callable, Coroutine, Sequence
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+
+from msgspec.structs import asdict, astuple
+
+from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
+from mufakat_server.raft.core.types import NOT_OPEN
+from mufakat_server.raft.errors import NotKnownToAll
+
+from .versions import newest, since
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.node import RaftNode
+
+#: Command fields that can differ between retries of one request, for example because a retry uses another node.
+PER_ATTEMPT_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
+
+#: The `op` of an entry that batches several commands, and the log version that introduced it.
+BATCH_OP = "shared"
+BATCH_SINCE = 7
+
+
+class Command(Protocol):
+    """A frozen `msgspec.Struct` that msgpack can encode. `OP` identifies the command type on disk."""
+
+    OP: ClassVar[str]
+
+
+def propose(
+    node: "RaftNode",
+    command: Command,
+    *,
+    key: str | None = None,
+    fingerprint: bytes | None = None,
+    is_cleanup: bool = False,
+    on_undelivered: Callable[[dict[str, Any]], None] | None = None,
+    deadline_ms: int = 0,
+) -> Coroutine[Any, Any, dict[str, Any]]:
+    """Proposes `command`. The coroutine returns the state machine's result after this node has applied the entry.
+
+    `key` and `fingerprint` identify the request for idempotency. See `RaftNode.propose` for the other arguments.
+
+    Raises:
+        NotKnownToAll: the command was not proposed, because a member of the group may not support it yet.
+        RaftError: see `RaftNode.propose`.
+    """
+    version = node.machine.version
+    if newest[type(command)] > version and since(command) > version:
+        raise NotKnownToAll()
+    data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
+    shares = version >= BATCH_SINCE and node.machine.inner.can_batch(command)
+    # Return the coroutine instead of awaiting it, which is faster on this hot path.
+    return node.propose(
+        data, is_cleanup=is_cleanup, on_undelivered=on_undelivered, shares=shares, deadline_ms=deadline_ms
+    )
+
+
+def append_as_leader(node: "RaftNode", command: Command) -> None:
+    """Appends a command that is valid only in this leader's term. `propose` could forward it to a later leader.
+    If the term is not open yet (`RaftCore.open_term`), the command opens it.
+
+    Raises:
+        ProposalRefused: nothing was appended.
+    """
+    assert since(command) <= node.machine.version
+    if node.core.opening_index == NOT_OPEN:
+        node.core.open_term(encode_command(command))
+    else:
+        node.core.propose([encode_command(command)], node.core.now_ms)
+    node.wake()
+
+
+def append_encoded(node: "RaftNode", data: bytes, version: int, asker: str) -> int:
+    """Works like `append_as_leader` in an open term, for an encoded command of this log version. A client of the
+    node `asker` waits for it. Returns the log index. Outside a turn, the caller must wake the node."""
+    assert version <= node.machine.version
+    return node.core.propose([data], node.core.now_ms, asker)
+
+
+def encode_command(
+    command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
+) -> bytes:
+    """Encodes a log entry. Omits newer trailing fields if they equal their default, so old nodes can decode it."""
+    struct: Any = command
+    values = astuple(struct)
+    later_fields = getattr(struct, "FIELDS_SINCE", None)
+    if later_fields is not None:
+        for name in reversed(struct.__struct_fields__):
+            if name not in later_fields or values[-1] != struct.ADDED[name]:
+                break
+            values = values[:-1]
+    return pack_known((command.OP, values, idempotency_key, fingerprint))
+
+
+def join_commands(commands: Sequence[bytes]) -> bytes:
+    """Combines several results of `encode_command` into one log entry."""
+    return pack_known((BATCH_OP, commands, None, None))
+
+
+#: Decodes a log entry to `(op, fields, idempotency key, fingerprint)`.
+unpack_command = known_unpacker(tuple[str, list[Any], str | None, bytes | None])
+
+
+def fingerprint(command: Any) -> bytes:
+    """Returns a 16-byte hash that detects the reuse of an idempotency key for a different request.
+
+    The hash omits fields that differ between retries. It also omits fields that a later release added (`ADDED`), if
+    they have their default value. So a request has the same hash before and after an upgrade.
+    """
+    added: dict[str, Any] = getattr(command, "ADDED", {})
+    asked = {
+        name: value
+        for name, value in asdict(command).items()
+        if name not in PER_ATTEMPT_FIELDS and not (name in added and value == added[name])
+    }
+    return blake2b(pack_large([command.OP, asked]), digest_size=16).digest()

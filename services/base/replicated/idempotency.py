@@ -1,0 +1,234 @@
+"""Stores the response for each `Idempotency-Key` in the replicated state, one *row* per key.
+
+A request that must wait, such as for a lock, is a *waiter*. Its row first holds `{"waiting": True}` and later the
+final result. If the request is cancelled, its effect is undone, even if it already got the lock. Whenever the effect
+of a request is undone, its row is removed, so that a retry with the same key runs as a new request.
+
+A response is stored for ten minutes of cluster time (the group's replicated clock) from the first use of its key.
+If the table exceeds its limits, the oldest rows move to a compact archive (`key_archive`). An archived row is not
+updated when its waiter ends. That is safe, because the service compares a stored response with its current state.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, NamedTuple
+
+from mufakat_server.common.wire import WireError, pack, pack_known, unpack
+from mufakat_server.raft.state_machine import ApplyContext
+
+from .key_archive import ARCHIVE_SINCE, KEEP_MS, KeyArchive
+from .limits import Limit, Limits
+
+#: Memory use of a row, without its key and its response.
+ROW_OVERHEAD_BYTES = 400
+#: Every group has these limits.
+LIMITS = (
+    Limit(
+        "idempotency_keys_max", 100_000, 1, 10_000_000,
+        "Number of recent idempotency keys. Above this limit, the oldest move to the archive.", "evicts",
+    ),
+    Limit(
+        "idempotency_bytes_max", 64 << 20, 6 << 20, 1 << 40,
+        "Bytes of recent idempotency keys and their responses, plus 400 for each. Above this limit, the oldest move "
+        "to the archive.", "evicts",
+    ),
+    Limit(
+        "idempotency_archive_bytes_max", 512 << 20, 0, 1 << 33,
+        "Bytes of archived idempotency keys: the responses, plus 65 for each. Above this limit, keys are forgotten "
+        "early, automatic keys first.", "forgets", ARCHIVE_SINCE,
+    ),
+)  # fmt: skip
+#: A larger response is replaced by a placeholder. The largest real response, a popped queue message, fits.
+ANSWER_BYTES_MAX = 5 << 20
+#: Maximum number of expired rows that are removed when one command is applied.
+FORGOTTEN_PER_ENTRY_MAX = 64
+#: Maximum number of rows evicted for one new row. That many rows always free enough space for the largest response.
+#: After an operator lowers a limit, that may be too few. Eviction then continues when the next rows are added.
+EVICTED_PER_ENTRY_MAX = 20_000
+#: The `reason` codes of temporary rejections. These results are not stored, so a retry can succeed.
+NOT_DONE = frozenset({"quota", "overloaded"})
+#: The reason in the result of a waiting request that was cancelled.
+CANCELLED = "cancelled"
+#: Stored instead of a response that is too large. It has `ok` because the command was applied.
+_TOO_LONG = {"ok": True, "answer": "not_kept"}
+#: The archived value of a discarded key. The archive can replace a value, but cannot remove it.
+_DISCARDED = b""
+#: Topic of the event that reports that the archive has evicted a key before its expiry.
+ARCHIVE_FULL_TOPIC = "idempotency.full"
+
+
+class Row(NamedTuple):
+    """The stored response of one key. Snapshots store the fields in this order."""
+
+    #: A hash of the request, to detect reuse of the key for a different request.
+    fingerprint: bytes
+    #: The result, encoded with msgpack.
+    answer: bytes
+    #: The cluster time of the key's first use.
+    since_ms: int
+    #: The id of the waiter that this row belongs to. Set only for requests that can be cancelled.
+    waiter: str | None = None
+
+
+class IdempotencyTable:
+    """The stored responses by idempotency key, oldest first."""
+
+    def __init__(self, limits: Limits | None = None) -> None:
+        """`limits` are the limits of the group, which include `LIMITS`. None selects the defaults."""
+        self._limit = (Limits(LIMITS) if limits is None else limits).in_force
+        self._rows: OrderedDict[str, Row] = OrderedDict()
+        #: Maps a waiter id to the keys that are linked to it.
+        self._waiters: dict[str, dict[str, None]] = {}
+        #: The total size of all rows, including overhead.
+        self.bytes = 0
+        self.archive = KeyArchive()
+        #: Local counters since this node started: requests with a known key, and keys forgotten before their expiry.
+        self.hits = 0
+        self.forgotten_early = 0
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __contains__(self, key: str | None) -> bool:
+        """Returns True if the key has a recent row, even if expired. Unlike `find`, this changes nothing."""
+        return key in self._rows
+
+    def find(self, key: str, time_ms: int) -> Row | None:
+        """Returns the row of the key, or None if the key is new or has expired. Removes an expired row."""
+        row = self._rows.get(key)
+        if row is None:
+            return self._find_archived(key, time_ms) if self.archive.bytes else None
+        if time_ms - row.since_ms >= KEEP_MS:
+            self.forget(key)
+            return None
+        return row
+
+    def _find_archived(self, key: str, time_ms: int) -> Row | None:
+        since_ms, value = self.archive.get(key, time_ms) or (0, _DISCARDED)
+        if value == _DISCARDED:
+            return None
+        fingerprint, answer = unpack(value)
+        return Row(fingerprint, answer, since_ms)
+
+    def keep(
+        self, context: ApplyContext, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None
+    ) -> None:
+        """Stores the response for a key, and evicts the oldest rows if the table exceeds its limits."""
+        self._put(key, Row(fingerprint, _packed(answer), context.time_ms, waiter))
+        keys_max, bytes_max = self._limit["idempotency_keys_max"], self._limit["idempotency_bytes_max"]
+        if len(self._rows) > keys_max or self.bytes > bytes_max:
+            self._evict(context, keys_max, bytes_max)
+
+    def _evict(self, context: ApplyContext, keys_max: int, bytes_max: int) -> None:
+        forgotten, archives = 0, context.version >= ARCHIVE_SINCE
+        for _ in range(EVICTED_PER_ENTRY_MAX):
+            if len(self._rows) <= keys_max and self.bytes <= bytes_max:
+                break
+            key = next(iter(self._rows))
+            row = self.forget(key)
+            if archives:
+                self.archive.put(key, row.since_ms, pack_known((row.fingerprint, row.answer)), context.time_ms)
+            else:
+                forgotten += 1
+        archive_max = self._limit["idempotency_archive_bytes_max"]
+        if self.archive.bytes > archive_max:
+            forgotten += self.archive.evict(archive_max, context.time_ms, EVICTED_PER_ENTRY_MAX)
+        if forgotten and archives:
+            context.events.append((ARCHIVE_FULL_TOPIC, None))
+        self.forgotten_early += forgotten
+
+    def used(self) -> dict[str, int]:
+        return {
+            "idempotency_keys_max": len(self._rows),
+            "idempotency_bytes_max": self.bytes,
+            "idempotency_archive_bytes_max": self.archive.bytes,
+        }
+
+    def settle(self, waiter: str, answer: dict[str, Any]) -> None:
+        """Stores the final result for all keys of a waiter. Removes the keys if the waiter was cancelled."""
+        keys = tuple(self._waiters.get(waiter, ()))
+        if not keys:
+            return
+        if answer.get("reason") == CANCELLED:
+            for key in keys:
+                self.forget(key)
+            return
+        # Encode only once, because a waiter can have many keys if its client used a new key for each retry.
+        packed = _packed(answer)
+        for key in keys:
+            self._put(key, self._rows[key]._replace(answer=packed))
+
+    def discard(self, key: str, row: Row, time_ms: int) -> None:
+        """Removes a row that `find` has returned, whether it is recent or archived."""
+        if key in self._rows:
+            self.forget(key)
+        else:
+            self.archive.put(key, row.since_ms, _DISCARDED, time_ms)
+
+    def forget(self, key: str) -> Row:
+        """Removes a recent row and returns it."""
+        row = self._rows.pop(key)
+        self.bytes -= _size(key, row)
+        if row.waiter is not None:
+            keys = self._waiters[row.waiter]
+            del keys[key]
+            if not keys:
+                del self._waiters[row.waiter]
+        return row
+
+    def forget_old(self, time_ms: int) -> None:
+        """Removes a bounded number of expired rows."""
+        for _ in range(FORGOTTEN_PER_ENTRY_MAX):
+            if not self._rows:
+                return
+            key, row = next(iter(self._rows.items()))
+            if time_ms - row.since_ms < KEEP_MS:
+                return
+            self.forget(key)
+
+    def snapshot(self) -> tuple[int, Iterator[list[Any]]]:
+        """Returns the number of records and an iterator over them. A record of the archive starts with an integer."""
+        # `dict` methods are ten times faster than `OrderedDict`'s. The order is the same, as rows are never moved.
+        keys, rows = list(dict.keys(self._rows)), list(dict.values(self._rows))
+        archived = self.archive.snapshot()
+        return len(rows) + len(archived), chain(([key, *row] for key, row in zip(keys, rows, strict=True)), archived)
+
+    def restore(self, rows: Iterable[list[Any]]) -> None:
+        for key, *fields in rows:
+            if isinstance(key, int):
+                self.archive.restore(key, *fields)
+            else:
+                self._put(key, Row(*fields))
+
+    def take_over(self, table: "IdempotencyTable") -> None:
+        """Adopts the rows of `table`, which must not be used afterwards. The rows are not copied, because that
+        would delay the log entry that is being applied."""
+        self._rows, self._waiters, self.bytes = table._rows, table._waiters, table.bytes
+
+    def _put(self, key: str, row: Row) -> None:
+        """Adds or replaces a row. A replaced row keeps its position."""
+        before = self._rows.get(key)
+        if before is not None:
+            self.bytes -= _size(key, before)
+        self._rows[key] = row
+        self.bytes += _size(key, row)
+        if row.waiter is not None:
+            self._waiters.setdefault(row.waiter, {})[key] = None
+
+
+def _packed(answer: dict[str, Any]) -> bytes:
+    try:
+        packed = pack(answer)
+    except WireError:
+        return pack(_TOO_LONG)
+    return packed if len(packed) <= ANSWER_BYTES_MAX else pack(_TOO_LONG)
+
+
+def _size(key: str, row: Row) -> int:
+    return len(key) + len(row.answer) + ROW_OVERHEAD_BYTES
+
+
+def answer_of(row: Row) -> dict[str, Any]:
+    stored: dict[str, Any] = unpack(row.answer)
+    return stored

@@ -1,0 +1,312 @@
+"""Wraps the state machine of a service with the features that every Raft group needs.
+
+`ReplicatedMachine` decodes commands (`services.base.replicated.envelope`), encodes snapshots, and returns the stored
+response for a repeated `Idempotency-Key`, marked with `"replayed": true`. Stored responses are replicated state, so
+they survive failovers, restarts and snapshots. It also tracks the *log version*, a number that tells which commands
+all members support. With log version 0, the group behaves exactly like one old release, Git commit `fc3f489`.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+
+from mufakat_server.common.wire import pack
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
+
+from .chunks import chunks_of, records_in
+from .envelope import BATCH_OP, Command, unpack_command
+from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
+from .limits import Limits, SetLimits
+from .versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, newest
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.node import RaftNode
+
+#: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
+#: group do not have this chunk, because release `fc3f489` must be able to read them.
+VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
+#: Topic of the event that reports a new log version.
+RAISED_TOPIC = "version.raised"
+#: `ReplicatedMachine` applies these commands itself. The state machine of the service never sees them.
+_COMMANDS = (SetLimits, RaiseVersion)
+
+
+class ServiceMachine(Protocol):
+    """The state machine of one service. See `raft.state_machine.StateMachine` for the rules of `apply`."""
+
+    @property
+    def COMMANDS(self) -> tuple[type[Command], ...]: ...
+    #: `ReplicatedMachine` changes these limits and saves them in snapshots. Do not cache their values.
+    limits: Limits
+
+    def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]: ...
+
+    def can_batch(self, command: Any) -> bool:
+        """Returns True if the command may be batched with others in one log entry. The proposing node calls this.
+        Only cheap commands qualify, because the whole entry is applied without a pause."""
+
+    def to_store(self, answer: dict[str, Any]) -> dict[str, Any]:
+        """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
+
+    def repeat(
+        self, context: ApplyContext, command: Any, stored: dict[str, Any]
+    ) -> dict[str, Any] | None:
+        """Handles a retry with the same `Idempotency-Key`, without applying the command again.
+
+        Returns the stored result, updated to the current state. Returns None if the stored result no longer
+        applies; the command is then applied as a new one. `advance` has already been called for this entry.
+        """
+
+    def advance(self, context: ApplyContext, command: Any = None) -> None:
+        """Runs the timers due at the entry's time. Before a `command`, runs only a few, to keep its latency low."""
+
+    def next_due_ms(self) -> int | None: ...
+
+    def used(self) -> dict[str, int]:
+        """Returns the current usage by limit name. Omits limits that apply per item, such as per key."""
+
+    def snapshot(self) -> Iterator[list[Any]]: ...
+
+    def restore(self, records: Iterable[list[Any]]) -> None:
+        """Fills an empty state machine with the records of `snapshot`."""
+
+    def skip_numbers(self, count: int, floor: int = 0) -> None:
+        """Advances the counters for ids and tokens by `count`, and at least to `floor`. This avoids reusing numbers
+        that clients got from log entries which `mufakat restore` or `mufakat recover` has lost."""
+
+
+class Version0Machine(ServiceMachine, Protocol):
+    """The state machine of a service with the rules of log version 0."""
+
+    def hand_over(self, context: ApplyContext, to: Any) -> None:
+        """Moves all state into `to`, an empty state machine with the current rules. Data is moved even if it exceeds
+        a limit of the current rules."""
+
+
+class Version0Rules(NamedTuple):
+    """The implementation of log version 0 for one service (`services.compat`)."""
+
+    machine: Callable[[], Version0Machine]
+    table: Callable[[Limits], IdempotencyTable]
+    #: Applies a command that has an idempotency key.
+    apply_once: Callable[..., dict[str, Any]]
+
+
+class ReplicatedMachine:
+    """Implements `raft.state_machine.StateMachine` around the state machine of one service.
+
+    Args:
+        known: the highest log version that this release and the commands of `make_inner` support.
+        version0: the rules of log version 0, or None if this service has none.
+        begins: the version that the group's log began with.
+    """
+
+    def __init__(
+        self,
+        make_inner: Callable[[], ServiceMachine],
+        known: int = KNOWN,
+        *,
+        version0: Version0Rules | None = None,
+        begins: int = FIRST_VERSION,
+    ) -> None:
+        self._make_inner = make_inner
+        self._version0 = version0
+        self.known = known
+        self.begins = begins
+        #: The log version, which all members support (`services.base.replicated.versions`). Replicated; never
+        #: decreases.
+        self.version = begins
+        #: The service's state machine. `restore` replaces `inner` and `idempotency`, so keep no references to them.
+        self.inner: ServiceMachine
+        self.idempotency: IdempotencyTable
+        self.idempotency, self.inner = self._empty_state(begins)
+        commands: tuple[type[Command], ...] = (*self.inner.COMMANDS, *_COMMANDS)
+        self._commands = {cls.OP: cls for cls in commands}
+        assert len(self._commands) == len(commands), "two commands share an OP"
+        assert known >= max(newest[each] for each in commands), "a command is newer than the supported version"
+
+    @property
+    def limits(self) -> Limits:
+        """All limits of the group, including those of the service."""
+        return self.inner.limits
+
+    def used(self) -> dict[str, int]:
+        return {**self.inner.used(), **self.idempotency.used()}
+
+    def apply(self, context: ApplyContext, command: bytes) -> Any:
+        context.version = self.version
+        op, values, key, fingerprint = unpack_command(command)
+        if op == BATCH_OP:
+            return self._apply_each(context, values)
+        try:
+            decoded = self._commands[op](*values)
+        except (KeyError, TypeError) as error:
+            raise UnknownCommand(f"entry {context.index} holds the command {op!r}: {error!r}") from error
+        if self.idempotency.bytes:
+            self.idempotency.forget_old(context.time_ms)
+        if self.idempotency.archive.bytes and not context.part:
+            self.idempotency.archive.clean_up(context)
+        if key is not None:
+            if self.version == VERSION_0 and self._version0 is not None:
+                apply_once = self._version0.apply_once
+                return apply_once(context, self.inner, self.idempotency, self._settle, decoded, key, fingerprint)
+            again = self._repeat(context, decoded, key, fingerprint)
+            if again is not None:
+                return again
+        if type(decoded) in _COMMANDS:
+            answer = self._change(context, decoded)
+        else:
+            answer = self.inner.apply(context, decoded)
+            if context.decided:
+                self._settle(context)
+        if key is not None:
+            self._keep(context, decoded, key, fingerprint, answer)
+        return answer
+
+    def _apply_each(self, context: ApplyContext, commands: list[bytes]) -> list[dict[str, Any]]:
+        """Applies the commands of a batched entry and returns their results."""
+        answers = []
+        for part, command in enumerate(commands):
+            context.part = part
+            answers.append(self.apply(context, command))
+        return answers
+
+    def _repeat(
+        self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
+    ) -> dict[str, Any] | None:
+        """Returns the result for a key that was used before, or None if the command must be applied."""
+        # Run the due timers first, because they may change the stored response: the original request may be waiting
+        # for a lock and time out now. If an entry has several commands, only the first (`part` 0) runs the timers.
+        if not context.part:
+            self.inner.advance(context, None if type(command) in _COMMANDS else command)
+            self._settle(context)
+        row = self.idempotency.find(key, context.time_ms)
+        if row is None:
+            return None
+        self.idempotency.hits += 1
+        if row.fingerprint != fingerprint:
+            return {"ok": False, "reason": "idempotency_key_reused"}
+        stored = answer_of(row)
+        answer = stored if type(command) in _COMMANDS else self.inner.repeat(context, command, stored)
+        self._settle(context)
+        if answer is None:
+            self.idempotency.discard(key, row, context.time_ms)
+            return None
+        return {**answer, "replayed": True}
+
+    def _keep(
+        self, context: ApplyContext, command: Any, key: str, fingerprint: bytes, answer: dict[str, Any]
+    ) -> None:
+        waiter = answer.get("waiter") or getattr(command, "waiter", "") or None
+        if answer.get("reason") in NOT_DONE or (answer.get("waiting") and waiter is None):
+            # Nothing was done and a retry may succeed, so leave the key unused.
+            return
+        stored = self.inner.to_store(answer)
+        self.idempotency.keep(context, key, fingerprint, stored, waiter=waiter)
+
+    def advance(self, context: ApplyContext) -> None:
+        context.version = self.version
+        self.inner.advance(context)
+        self._settle(context)
+        if self.idempotency.archive.bytes:
+            self.idempotency.archive.clean_up(context)
+
+    def next_due_ms(self) -> int | None:
+        due_ms, archive = self.inner.next_due_ms(), self.idempotency.archive
+        if not archive.bytes:
+            return due_ms
+        return archive.next_due_ms() if due_ms is None else min(due_ms, archive.next_due_ms())
+
+    def snapshot(self) -> Iterator[bytes]:
+        """The records are: `{"version": version}` (only above `FIRST_VERSION`), the limits (only if any were set),
+        the number of stored responses, the stored responses, and the records of the service."""
+        count, stored = self.idempotency.snapshot()
+        head: list[Any] = [{"version": self.version}] if self.version > FIRST_VERSION else []
+        if limits := self.limits.row():
+            head.append(limits)
+        return chunks_of([*head, count], chain(stored, self.inner.snapshot()), self.version)
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Builds a new state from a snapshot, and then replaces the current state with it. This may run on another
+        thread if no entry is applied in the meantime.
+
+        Raises:
+            UnknownVersion: the snapshot has a newer log version than this release supports.
+        """
+        records = records_in(chunks)
+        count, version = next(records), self.begins
+        if isinstance(count, dict):
+            count, version = next(records), self._checked(count["version"], "the snapshot has")
+        idempotency, inner = self._empty_state(version)
+        if not isinstance(count, int):
+            inner.limits.restore(count)
+            count = next(records)
+        idempotency.restore(next(records) for _ in range(count))
+        inner.restore(records)
+        self.idempotency, self.inner, self.version = idempotency, inner, version
+
+    def begin_version0(self) -> None:
+        """Switches to log version 0. Call this before the first entry if the group's log began with that version."""
+        self.begins = self.version = VERSION_0
+        self.idempotency, self.inner = self._empty_state(VERSION_0)
+
+    def leave_version0(self, context: ApplyContext | None = None) -> None:
+        """Converts all state from version 0 to the current rules. `context` is None if no entry is being applied."""
+        if self.version != VERSION_0:
+            return
+        before, answers = self.inner, self.idempotency
+        self.idempotency, self.inner = self._empty_state(FIRST_VERSION)
+        self.version = FIRST_VERSION
+        cast(Version0Machine, before).hand_over(context or ApplyContext(0, 0), self.inner)
+        self.idempotency.take_over(answers)
+        self.limits.raise_to_fit(self.idempotency.used())
+
+    def _empty_state(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
+        """Returns an empty idempotency table and an empty state machine for a log version."""
+        make_inner = self._make_inner
+        make_table: Callable[[Limits], IdempotencyTable] = IdempotencyTable
+        if version == VERSION_0:
+            assert self._version0 is not None, "a log of this group may begin with version 0"
+            make_inner, make_table = self._version0.machine, self._version0.table
+        inner = make_inner()
+        inner.limits.declare(LIMITS)
+        return make_table(inner.limits), inner
+
+    def _change(self, context: ApplyContext, command: Any) -> dict[str, Any]:
+        """Applies `SetLimits` or `RaiseVersion`."""
+        self.advance(context)
+        if type(command) is SetLimits:
+            return self._set_limits(context, command)
+        return self._raise_version(context, command)
+
+    def _set_limits(self, context: ApplyContext, command: SetLimits) -> dict[str, Any]:
+        try:
+            return {"ok": True, "limits": self.limits.set(command.limits)}
+        except KeyError as error:
+            raise UnknownCommand(f"entry {context.index} sets a limit that is not known: {error}") from error
+
+    def _raise_version(self, context: ApplyContext, command: RaiseVersion) -> dict[str, Any]:
+        version = self._checked(command.version, f"entry {context.index} begins")
+        if version > self.version:
+            self.leave_version0(context)
+            self.version = version
+            context.events.append((RAISED_TOPIC, version))
+        return {"ok": True, "version": self.version}
+
+    def _checked(self, version: int, where: str) -> int:
+        if version > self.known:
+            raise UnknownVersion(where, version, self.known)
+        return version
+
+    def _settle(self, context: ApplyContext) -> None:
+        """Updates or removes the stored responses of the waiting requests that this entry has ended."""
+        for waiter, answer in context.decided:
+            self.idempotency.settle(waiter, answer)
+        context.decided.clear()
+
+
+def machine_of(node: "RaftNode") -> ReplicatedMachine:
+    """Returns the state machine of a replica. Every group uses a `ReplicatedMachine`."""
+    machine = node.machine
+    assert isinstance(machine, ReplicatedMachine)
+    return machine

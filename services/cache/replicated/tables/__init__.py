@@ -1,0 +1,1 @@
+"""The tables and indexes that the store keeps beside its lines."""

@@ -1,0 +1,122 @@
+"""Stores the cache lines (keys with their values) by key and in LRU order, and selects the next line to evict.
+
+Each category of lines (`policies`) has its own order. A log entry handles its keys in sorted order, so every order
+is sorted by `RECENCY`. Orders can therefore be merged, and a restore can rebuild them.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from heapq import merge
+from itertools import compress
+from operator import attrgetter
+
+from mufakat_server.common.structures.large_dict import PART_MASK, TextDict
+
+from ...layouts import TIMED_HASH
+from ..admission import Usage
+from ..collection import Collection
+from ..line import Line
+from ..policies import CATEGORIES, PINNED, Policy
+from .chunked_dict import CHUNK_MAX, ChunkedDict
+from .expiry_counts import ExpiringLines
+from .field_deadlines import FieldDeadlines
+
+RECENCY = attrgetter("touched", "key")
+
+
+class _Order(ChunkedDict[Line]):
+    __slots__ = ()
+
+    def renew(self, line: Line, before: Line) -> None:
+        """Replaces `before`, and makes `line` the newest. Repeats base class code for speed."""
+        key, index, chunk = line.key, line.touched, self._chunks[-1]
+        if chunk.pop(key, None) is None:
+            del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
+        if index > self._last:
+            self._last = index
+            if len(chunk) >= CHUNK_MAX:
+                chunk = self._begin(index)
+        chunk[key] = line
+
+
+class RecentLines:
+    """All lines. A line is used when a log entry writes or reads it."""
+
+    __slots__ = ("_orders", "bytes", "expiring", "field_deadlines", "length", "parts", "pinned", "usage")
+
+    def __init__(self) -> None:
+        #: The lines that are not pinned, split by key hash into many small dicts (see `TextDict`).
+        self.parts = TextDict[Line]().parts
+        #: The pinned lines, in the order of their writes. Snapshots of all log versions list them in this order.
+        self.pinned: dict[str, Line] = {}
+        self._orders = [_Order() for _ in CATEGORIES]
+        self.usage = Usage()
+        self.field_deadlines = FieldDeadlines()
+        self.expiring = ExpiringLines()
+        self.length = 0
+        #: What all lines count against the limit `bytes_max`.
+        self.bytes = 0
+
+    def __getitem__(self, key: str) -> Line:
+        return self.parts[hash(key) & PART_MASK].get(key) or self.pinned[key]
+
+    def put(self, line: Line, before: Line | None) -> None:
+        """Adds `line` as the most recently used line, replacing `before`."""
+        key, category = line.key, line.category
+        if before is not None and before.category == category and before.tags == line.tags:
+            self._orders[category].renew(line, before)
+            if growth := len(line.value) - len(before.value):
+                self.usage.bytes[category] += growth
+                self.bytes += growth
+            if category >= PINNED and line.version != before.version:
+                del self.pinned[key]
+            if before.expires_at is not None:
+                self.expiring.add(before, before.expires_at, -1)
+            if type(before.value) is Collection and before.value.kind == TIMED_HASH:
+                self.field_deadlines.remove(key, before.value)
+        else:
+            if before is not None:
+                self.remove(before)
+            self._orders[category].add(line.touched, key, line)
+            self.bytes += self.usage.add(line)
+            self.length += 1
+        if line.expires_at is not None:
+            self.expiring.add(line, line.expires_at, 1)
+        (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key] = line
+        if type(line.value) is Collection and line.value.kind == TIMED_HASH:
+            self.field_deadlines.add(key, line.value)
+
+    def remove(self, line: Line) -> None:
+        key, category = line.key, line.category
+        del (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key]
+        self._orders[category].discard(line.touched, key)
+        self.bytes += self.usage.add(line, -1)
+        self.length -= 1
+        if line.expires_at is not None:
+            self.expiring.add(line, line.expires_at, -1)
+        if type(line.value) is Collection and line.value.kind == TIMED_HASH:
+            self.field_deadlines.remove(key, line.value)
+
+    def unpinned(self) -> Iterator[Line]:
+        """Copies the references to the lines that are not pinned. The iterator yields them in LRU order."""
+        return merge(*[order.values() for order in self._orders[:PINNED]], key=RECENCY)
+
+    def count_evictable(self, policy: Policy) -> int:
+        return self.length - sum(compress(self.usage.lines, policy.protects))
+
+    def next_to_evict(self, policy: Policy, spared_from: int) -> Line:
+        """Returns the oldest line of the policy's first tier that has one. Such a line must exist. If `spared_from`
+        is not 0, the lines that were used at or after that log index come after all others."""
+        orders, spared = self._orders, None
+        for tier in policy.tiers:
+            oldest = None
+            for category in tier:
+                if orders[category].length:
+                    line = orders[category].first()
+                    if oldest is None or RECENCY(line) < RECENCY(oldest):
+                        oldest = line
+            if oldest is not None and not 0 < spared_from <= oldest.touched:
+                return oldest
+            spared = spared or oldest
+        assert spared is not None, "a line can be evicted"
+        return spared

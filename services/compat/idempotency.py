@@ -1,0 +1,80 @@
+"""Implements idempotency keys for *log version 0*, which follows the rules of the old release `fc3f489`.
+
+In that release, a key is looked up before the state machine's clock advances. Only an entry that has a key triggers
+the cleanup, which removes all expired keys at once. The number of stored responses is limited, but not their size.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from mufakat_server.common.wire import pack
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.idempotency import CANCELLED, NOT_DONE, IdempotencyTable, Row, answer_of
+from mufakat_server.services.base.replicated.key_archive import KEEP_MS
+from mufakat_server.services.base.replicated.machine import ServiceMachine
+
+KEYS_MAX = 100_000
+#: The result if the key was used for a different request.
+REUSED = {"ok": False, "reason": "idempotency_key_reused"}
+
+
+class Version0Table(IdempotencyTable):
+    def find(self, key: str, time_ms: int) -> Row | None:
+        while self._rows:
+            oldest, row = next(iter(self._rows.items()))
+            if time_ms - row.since_ms < KEEP_MS:
+                break
+            self.forget(oldest)
+        return self._rows.get(key)
+
+    def forget_old(self, time_ms: int) -> None:
+        """Does nothing. In version 0, `find` removes the expired rows."""
+
+    def keep(
+        self, context: ApplyContext, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None
+    ) -> None:
+        self._put(key, Row(fingerprint, pack(answer), context.time_ms, waiter))
+        if len(self._rows) > KEYS_MAX:
+            self.forget(next(iter(self._rows)))
+
+    def settle(self, waiter: str, answer: dict[str, Any]) -> None:
+        """Stores the final result of a lock request that had to wait, under its idempotency keys. If the result is
+        "cancelled", removes the keys instead. Later calls for the same request do nothing."""
+        for key in self._waiters.pop(waiter, ()):
+            row = self._rows[key]._replace(waiter=None)
+            self._put(key, row)
+            if answer.get("reason") == CANCELLED:
+                self.forget(key)
+            else:
+                self._put(key, row._replace(answer=pack(answer)))
+
+
+def apply_once(
+    context: ApplyContext,
+    inner: ServiceMachine,
+    table: IdempotencyTable,
+    settle: Callable[[ApplyContext], None],
+    command: Any,
+    key: str,
+    fingerprint: bytes,
+) -> dict[str, Any]:
+    """Applies a command that has an idempotency key, or returns the stored response for that key.
+
+    Args:
+        settle: stores the results of the lock requests that have just stopped waiting.
+    """
+    row = table.find(key, context.time_ms)
+    if row is None:
+        answer = inner.apply(context, command)
+        settle(context)
+        waiter = getattr(command, "waiter", "") if answer.get("waiting") else None
+        if answer.get("reason") not in NOT_DONE and waiter != "":
+            table.keep(context, key, fingerprint, inner.to_store(answer), waiter=waiter)
+        return answer
+    table.hits += 1
+    stored = answer_of(row) if row.waiter is None else {**answer_of(row), "waiter": row.waiter}
+    inner.advance(context)
+    again = inner.repeat(context, command, stored)
+    settle(context)
+    assert again is not None, "version 0 always replays a stored response"
+    return {**again, "replayed": True} if row.fingerprint == fingerprint else dict(REUSED)

@@ -1,0 +1,92 @@
+"""Builds and serves the OpenAPI document (`GET /openapi.json`), which is cached after the first request.
+All nodes of one version serve the same document, regardless of their groups and addresses.
+"""
+
+import asyncio
+from hashlib import blake2b
+from typing import Any
+
+from aiohttp import ETag, hdrs, web
+
+from mufakat_server.common.json import encode
+from mufakat_server.common.net.json_bodies import JSON_CONTENT_TYPE
+from mufakat_server.services.base.api.errors import REFUSALS, refusal_as
+from mufakat_server.services.base.api.operation import Text
+from mufakat_server.services.base.api.table import Table
+from mufakat_server.services.base.version import VERSION
+
+from .operations import TOKEN, http_operations, shared_responses, stream_operation
+from .schemas import Schemas
+
+PATH = "/openapi.json"
+
+_ABOUT = (
+    "Locks, queues and a cache, replicated by Raft. Every node of a group accepts all its operations. A "
+    'response with `"ok": true` means that a majority of the nodes has the change on disk.\n\n'
+    "`GET /stream` is a WebSocket that accepts each of these operations by its `operationId`."
+)
+#: Descriptions of the operation tags, in display order.
+_TAGS = {
+    "lock": "Shared and exclusive locks, with ordered waiting, expiry and fencing tokens.",
+    "queue": "Queues that deliver each message at least once, until it is acknowledged.",
+    "cache": "A cache that never returns a stale value.",
+    "node": "Health, status and metrics of a node.",
+    "admin": "Members, limits and backups.",
+}
+_TOKEN = {
+    "type": "http",
+    "scheme": "bearer",
+    "description": "An access token, if authentication is on. `x-role` is the role that an operation requires.",
+}
+
+
+def document(table: Table) -> dict[str, Any]:
+    responses = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
+    schemas = Schemas({each.body for each in table}, {*responses, *map(refusal_as, REFUSALS)})
+    paths: dict[str, Any] = {}
+    for each in table:
+        for path, described in http_operations(each, schemas, table):
+            paths.setdefault(path, {})[each.at.method.lower()] = described
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Mufakat",
+            "version": VERSION,
+            "description": _ABOUT,
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        # A relative URL, so that the document also works under a proxy's path prefix.
+        "servers": [{"url": ".", "description": "The node that serves this document."}],
+        "tags": [{"name": name, "description": text} for name, text in _TAGS.items()],
+        "paths": paths,
+        "x-stream-operations": [stream_operation(each) for each in table if not each.paths],
+        "components": {
+            "securitySchemes": {TOKEN: _TOKEN},
+            "responses": shared_responses(table),
+            "schemas": schemas.components,
+        },
+    }
+
+
+def route(table: Table) -> web.RouteDef:
+    making = asyncio.Lock()
+    made: list[tuple[bytes, str]] = []
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        async with making:
+            if not made:
+                # Building takes about 100 ms. Use a thread, so that Raft heartbeats are not delayed.
+                made.append(await asyncio.to_thread(_encoded, table))
+        body, tag = made[0]
+        headers = {hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-cache", hdrs.ETAG: f'"{tag}"'}
+        if ETag(tag) in (request.if_none_match or ()):
+            return web.Response(status=304, headers=headers)
+        return web.Response(body=body, headers=headers)
+
+    return web.get(PATH, handle)
+
+
+def _encoded(table: Table) -> tuple[bytes, str]:
+    """Returns the document as JSON, and its ETag."""
+    body = encode(document(table))
+    return body, blake2b(body, digest_size=16).hexdigest()

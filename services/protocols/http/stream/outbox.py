@@ -1,0 +1,202 @@
+"""Buffers the responses for one WebSocket client, and implements credit-based flow control for events.
+
+Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
+Adding a response never blocks. To bound memory, a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered
+for it. If a response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+
+from aiohttp import WSMsgType, web
+
+from mufakat_server.services.base.api.call import CREDIT_MAX
+from mufakat_server.services.base.api.errors import refused
+
+from ..large_responses import LargeResponse
+from .frames import fragment_of, frame_of
+
+#: Maximum size of the buffered responses. The last response may exceed the limit.
+UNREAD_BYTES_MAX = 8 * 1024 * 1024
+#: Requests that produce events pause while more than this many bytes are buffered.
+HIGH_WATER_BYTES = 64 * 1024
+#: Maximum total size of the responses in one frame. A larger response gets its own frame.
+FRAME_BYTES_MAX = 256 * 1024
+#: Large responses do not count as buffered. While this many bytes of them are unsent, further ones are rejected.
+LARGE_BYTES_MAX = 256 << 20
+
+Undo = Callable[[], None]
+
+
+class Outbox:
+    """The send buffer of one WebSocket connection.
+
+    Args:
+        socket: a prepared WebSocket.
+        is_disconnected: returns whether the client is known to have disconnected.
+        on_overflow: called when the buffer exceeds its limit.
+    """
+
+    __slots__ = (
+        "_answers", "_bytes", "_drained", "_has_gone", "_large", "_on_overflow", "_request", "_socket", "_writing",
+    )  # fmt: skip
+
+    def __init__(
+        self, request: web.Request, socket: web.WebSocketResponse, is_disconnected: Callable[[], bool],
+        on_overflow: Callable[[], None],
+    ) -> None:  # fmt: skip
+        self._request = request
+        self._socket = socket
+        self._has_gone = is_disconnected
+        self._on_overflow = on_overflow
+        #: Unsent responses with their undo hooks, oldest first. This is a list because an empty deque takes
+        #: ten times as much memory, and most connections are idle.
+        self._answers: list[tuple[bytes, Undo | None]] = []
+        self._bytes = 0
+        #: Large responses that the writer has not started, oldest first. Each is a whole frame.
+        self._large: list[LargeResponse] = []
+        #: The writer task. It exists only while there is data to write.
+        self._writing: asyncio.Task[None] | None = None
+        #: Completes when the buffer has drained enough for `wait_capacity` to return.
+        self._drained: asyncio.Future[None] | None = None
+
+    def send(self, answer: bytes, undo: Undo | None = None) -> None:
+        """Queues a response. It is sent together with the other responses of this loop iteration."""
+        if self._bytes > UNREAD_BYTES_MAX:
+            self._on_overflow()
+        self._answers.append((answer, undo))
+        self._bytes += len(answer)
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write(), name="write to a stream")
+
+    def send_large(self, frame: LargeResponse) -> None:
+        """Queues a large response, and closes it later. Raises `ApiError` (429) if too many are unsent."""
+        if sum(map(len, self._large)) >= LARGE_BYTES_MAX:
+            frame.close()
+            raise refused("overloaded", f"This stream has {LARGE_BYTES_MAX} bytes of unsent responses; try again.")
+        self._large.append(frame)
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write(), name="write to a stream")
+
+    def ping(self) -> None:
+        """Sends a WebSocket ping, unless a write is already in progress."""
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write(first=self._socket.ping), name="ping a stream")
+
+    async def wait_capacity(self) -> None:
+        """Waits until the buffer has drained. Streaming operations call this between batches of events."""
+        while self._bytes > HIGH_WATER_BYTES:
+            if self._drained is None or self._drained.done():
+                self._drained = asyncio.get_running_loop().create_future()
+            await asyncio.shield(self._drained)
+
+    async def flush(self) -> None:
+        """Waits until all responses are written or the connection fails."""
+        while self._writing is not None:
+            await asyncio.wait({self._writing})
+
+    def drop(self) -> None:
+        """Discards the unsent responses and runs their undo hooks. Called after the client has disconnected."""
+        dropped, self._answers = self._answers, []
+        self._bytes = 0
+        while self._large:
+            self._large.pop().close()
+        for _, undo in dropped:
+            if undo is not None:
+                undo()
+
+    async def _write(self, first: Callable[[], Awaitable[None]] | None = None) -> None:
+        try:
+            if first is not None:
+                await first()
+            while self._answers or self._large:
+                # Take turns, so that neither kind of response waits forever.
+                waiting = len(self._answers)
+                while waiting > 0 and self._answers:
+                    waiting -= await self._write_one()
+                if self._large:
+                    await self._write_large(self._large.pop(0))
+        except ConnectionError:
+            self.drop()
+        finally:
+            self._writing = None
+
+    async def _write_large(self, frame: LargeResponse) -> None:
+        sent = 0
+
+        async def write(data: bytes) -> None:
+            nonlocal sent
+            transport = self._request.transport
+            if transport is None or transport.is_closing() or self._socket.closed:
+                raise ConnectionResetError("the client disconnected")
+            transport.write(fragment_of(data, is_first=not sent, is_last=sent + len(data) == len(frame)))
+            sent += len(data)
+            await self._request.writer.drain()
+
+        with closing(frame):
+            await frame.send(write, self._request.transport)
+
+    async def _write_one(self) -> int:
+        """Sends one frame, and returns the number of its responses."""
+        answers: list[bytes] = []
+        size = 0
+        for answer, _ in self._answers:
+            if answers and size + len(answer) > FRAME_BYTES_MAX:
+                break
+            answers.append(answer)
+            size += len(answer)
+        undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
+        del self._answers[: len(answers)]
+        is_delivered = False
+        # Check before writing. A client that disconnects afterwards may have read the responses: do not undo those.
+        was_connected = not undos or not self._has_gone()
+        try:
+            await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)
+            is_delivered = was_connected
+        finally:
+            self._bytes -= size
+            if self._drained is not None and not self._drained.done() and self._bytes <= HIGH_WATER_BYTES:
+                self._drained.set_result(None)
+            if not is_delivered:
+                for undo in undos:
+                    undo()
+        return len(answers)
+
+
+class Credit:
+    """The number of events that an operation may still send. The client adds credit, and each event uses one unit."""
+
+    __slots__ = ("_is_over", "_left", "_more")
+
+    def __init__(self, left: int) -> None:
+        self._left = left
+        self._is_over = False
+        self._more: asyncio.Future[None] | None = None
+
+    def add(self, count: int) -> None:
+        self._left = min(self._left + count, CREDIT_MAX)
+        self._wake()
+
+    def end(self) -> None:
+        """Stops all further events, regardless of the remaining credit."""
+        self._is_over = True
+        self._wake()
+
+    async def wait(self) -> int:
+        """Waits until there is credit, and returns the amount. Returns 0 after `end`."""
+        while not self._left and not self._is_over:
+            self._more = asyncio.get_running_loop().create_future()
+            await self._more
+        return 0 if self._is_over else self._left
+
+    async def take(self) -> bool:
+        """Waits for one unit of credit and uses it. Returns False after `end`."""
+        if not await self.wait():
+            return False
+        self._left -= 1
+        return True
+
+    def _wake(self) -> None:
+        if self._more is not None and not self._more.done():
+            self._more.set_result(None)

@@ -1,0 +1,202 @@
+"""Relays a client's WebSocket stream to another node, as in `GET /stream?node=queue1`.
+
+A client such as the web page can therefore reach all nodes through one port. Frames, pings and the end of the
+stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token. The
+relay passes the client's address to the target node for its logs, signed with the cluster secret.
+
+Suppose that queue4 was added to a running Raft group, so only that group's nodes know its address. Other nodes reach
+it through one of them: `GET /stream?node=queue4&via=queue1`. `via` is not passed on, so there are at most two relays.
+
+The relay accepts the client's WebSocket before it connects to the target, and reports a failure in a frame such as
+`[[0, 503, {...}]]`. There are two reasons:
+- While one handshake is pending, a browser delays its other WebSockets.
+- If a handshake fails, a browser hides the reason from the page's JavaScript.
+"""
+
+import asyncio
+import hmac
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+import aiohttp
+from aiohttp import WSCloseCode, WSMsgType, hdrs, web
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.byte_budget import ByteBudget
+from mufakat_server.common.net.keepalive import break_on_silence
+from mufakat_server.common.net.tls import Tls
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.node.context import LARGE_REQUESTS_BYTES_MAX
+
+from .frames import SOCKET_ID, encode_error
+from .intake import Intake
+from .stream import CLOSE_SECONDS_MAX, SILENCE_MS
+
+#: Timeout for connecting to the target node.
+CONNECT_SECONDS_MAX = 2.0
+
+#: Header with the client's address and its signature.
+CLIENT_HEADER = "Mufakat-Asked-From"
+
+#: The error reason for each HTTP status with which the target node may reject the handshake.
+_REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
+_FORWARDED = frozenset({WSMsgType.TEXT, WSMsgType.BINARY, WSMsgType.PING, WSMsgType.PONG})
+
+
+@dataclass(frozen=True, slots=True)
+class Hop:
+    """The node to which a relay connects."""
+
+    node_id: str
+    address: str
+    #: The final destination. If it differs from `node_id`, the node `node_id` relays the stream a second time.
+    target_id: str
+
+    @property
+    def is_relay(self) -> bool:
+        return self.target_id != self.node_id
+
+    @property
+    def path(self) -> str:
+        return f"/stream?{urlencode({'node': self.target_id})}" if self.is_relay else "/stream"
+
+
+class Relays:
+    """Manages the streams that one node relays, up to `count_max` at a time."""
+
+    def __init__(self, count_max: int, settings: Settings, tls: Tls | None) -> None:
+        """`tls` is the TLS configuration of the client ports."""
+        self._settings = settings
+        #: Relays have their own budget. Otherwise two nodes that relay to each other could wait for each other.
+        self._large_frames = ByteBudget(LARGE_REQUESTS_BYTES_MAX)
+        self._tls = tls
+        #: The URL schemes to try, in order.
+        self._schemes = ("ws",) if tls is None else ("wss", "ws") if settings.tls_optional else ("wss",)
+        self._count_max = count_max
+        self._secret = settings.cluster_secret
+        self._count = 0
+        self._leaving = asyncio.Event()
+
+    async def serve(self, request: web.Request, socket: web.WebSocketResponse, hop: Hop) -> None:
+        """Prepares `socket` and relays it to the target node until either side closes.
+
+        Raises:
+            ApiError: 429 if this node relays too many streams.
+        """
+        if self._count >= self._count_max:
+            detail = f"This node already relays {self._count} streams; connect to `{hop.node_id}` directly."
+            raise refused("overloaded", detail)
+        self._count += 1
+        try:
+            await socket.prepare(request)
+            break_on_silence(socket.get_extra_info("socket"), SILENCE_MS)
+            async with aiohttp.ClientSession() as session:
+                try:
+                    other = await self._connect(session, request, hop)
+                except ApiError as error:
+                    await socket.send_frame(b"[%b]" % encode_error(SOCKET_ID, error), WSMsgType.TEXT)
+                    await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
+                    return
+                break_on_silence(other.get_extra_info("socket"), SILENCE_MS)
+                with closing(Intake(request, self._settings, self._large_frames)) as intake:
+                    await self._join(socket, other, intake)
+        finally:
+            self._count -= 1
+
+    async def _connect(
+        self, session: aiohttp.ClientSession, request: web.Request, hop: Hop
+    ) -> aiohttp.ClientWebSocketResponse[bool]:
+        """Opens the stream of the target node. Raises `ApiError` if the node is unreachable or rejects the client."""
+        failure: Exception | None = None
+        for scheme in self._schemes:
+            try:
+                async with asyncio.timeout(CONNECT_SECONDS_MAX):
+                    return await self._open(session, request, f"{scheme}://{hop.address}{hop.path}")
+            except (aiohttp.ClientError, TimeoutError, OSError) as error:
+                if isinstance(error, aiohttp.WSServerHandshakeError) and error.status in _REFUSALS:
+                    raise refused(_REFUSALS[error.status]) from error
+                failure = error
+                if isinstance(error, aiohttp.WSServerHandshakeError) and error.status == 404 and hop.is_relay:
+                    detail = f"The node `{hop.node_id}` does not know the node `{hop.target_id[:60]}`."
+                    raise refused("no_such_route", detail) from error
+        if isinstance(failure, aiohttp.ClientConnectorCertificateError):
+            detail = f"The certificate of the node `{hop.node_id}` is not trusted here: see MUFAKAT_TLS_CA."
+            raise refused("unreachable", detail) from failure
+        detail = f"The node `{hop.node_id}` cannot be reached from here; use another node."
+        raise refused("unreachable", detail) from failure
+
+    async def _open(
+        self, session: aiohttp.ClientSession, request: web.Request, url: str
+    ) -> aiohttp.ClientWebSocketResponse[bool]:
+        offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
+        client = verified(request, self._secret) or request.remote or ""
+        headers = {CLIENT_HEADER: signed(client, self._secret)}
+        # The target node shows this text in its list of connections.
+        headers[hdrs.USER_AGENT] = f"relayed for {client}"
+        if hdrs.AUTHORIZATION in request.headers:
+            headers[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
+        return await session.ws_connect(
+            url,
+            protocols=[each.strip() for each in offered.split(",") if each.strip()],
+            headers=headers,
+            timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_SECONDS_MAX),
+            autoping=False,
+            decode_text=False,
+            # No size limit, because responses can be large. Only the bytes that actually arrive are buffered.
+            max_msg_size=0,
+            ssl=True if self._tls is None else self._tls.client,
+        )
+
+    async def _join(self, socket: Any, other: Any, intake: Intake) -> None:
+        """Forwards frames in both directions until one socket closes or this node stops."""
+        tasks = (
+            asyncio.create_task(self._forward_requests(socket, other, intake), name="relay a client's frames"),
+            asyncio.create_task(_forward(other, socket), name="relay a node's frames"),
+            asyncio.create_task(self._leaving.wait(), name="wait for the end of relays"),
+        )
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await other.close()
+        await socket.close(code=WSCloseCode.GOING_AWAY, message=b"the other node has ended this stream")
+
+    async def _forward_requests(self, socket: Any, other: Any, intake: Intake) -> None:
+        while (message := await socket.receive()).type in _FORWARDED:
+            size = len(message.data) if intake.is_large(message) else 0
+            if size:
+                await intake.claim(size)
+            try:
+                await other.send_frame(message.data, message.type)
+            finally:
+                self._large_frames.release(size)
+            # Otherwise an idle relay would keep its last frame in memory.
+            del message
+
+    def leave(self) -> None:
+        """Ends all relayed streams. Called at shutdown."""
+        self._leaving.set()
+
+
+async def _forward(source: Any, target: Any) -> None:
+    """Forwards frames until the source closes or a write to the target fails."""
+    while (message := await source.receive()).type in _FORWARDED:
+        await target.send_frame(message.data, message.type)
+        del message
+
+
+def signed(address: str, secret: str) -> str:
+    """Returns the header value with the client's address and its HMAC."""
+    return f"{address} {hmac.digest(secret.encode(), address.encode(), 'sha256').hex()}"
+
+
+def verified(request: web.Request, secret: str) -> str | None:
+    """Returns the client address that a relaying node sent, or None if the signature is missing or invalid."""
+    header = request.headers.get(CLIENT_HEADER, "")
+    address = header.partition(" ")[0]
+    return address if secret and hmac.compare_digest(header.encode(), signed(address, secret).encode()) else None

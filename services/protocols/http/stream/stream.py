@@ -1,0 +1,459 @@
+"""Runs the requests of one stream (a client's WebSocket), each in its own task.
+
+A request ends in one of these ways:
+
+    normal operation      one response, with the same status and body as over HTTP
+    streaming operation   events with status 100, then a final response
+    `$cancel`             a response with status 499
+    disconnect            the request is cancelled, as when an HTTP client disconnects
+
+Flow control: each event uses one unit of *credit*. The client grants credit in the request, and more with `$credit`.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from contextlib import aclosing, suppress
+from functools import partial
+from time import perf_counter
+from typing import Annotated, Any, ClassVar
+
+from aiohttp import WSCloseCode, WSMsgType, hdrs, web
+from msgspec import Meta, Struct
+
+from mufakat_server.common.api_error import ApiError, bad_request, internal_error
+from mufakat_server.common.net.http_fast_path import usage_of
+from mufakat_server.common.net.json_bodies import decode_body, has_hung_up
+from mufakat_server.common.net.keepalive import set_tcp_options
+from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST
+from mufakat_server.common.settings.tokens import Token
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
+from mufakat_server.common.telemetry.metrics import RequestKind
+from mufakat_server.raft.errors import NoLeader, NoQuorum
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuota
+from mufakat_server.raft.snapshots.yielding import in_batches
+from mufakat_server.services.base.api.call import CREDIT_MAX, Call
+from mufakat_server.services.base.api.errors import from_raft, refused
+from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
+
+from ..large_requests import decode_large
+from ..large_responses import LargeResponse
+from .frames import (
+    EVENT_STATUS,
+    ID_MAX,
+    SOCKET_ID,
+    StreamRequest,
+    encode_error,
+    encode_response,
+    only_request_in,
+    requests_in,
+)
+from .intake import Intake
+from .outbox import Credit, Outbox
+
+#: Maximum number of requests in progress on one stream.
+REQUESTS_MAX = 10_000
+#: How long a stopping node waits for the requests in progress on its streams.
+LEAVE_SECONDS_MAX = 2.0
+
+#: How long a client may take to read its last responses and acknowledge the close frame. On a busy host, a client
+#: with thousands of pending responses needs about a second.
+CLOSE_SECONDS_MAX = 2.0
+
+#: Interval between pings. They keep the connection open through proxies that close it after an idle minute.
+PING_SECONDS = 20.0
+#: TCP_USER_TIMEOUT: the kernel closes the connection if sent data stays unacknowledged for this long. This detects
+#: a dead client host. Pongs cannot do that, because a busy client may delay them indefinitely.
+SILENCE_MS = 60_000
+
+#: Control operations, which the stream handles itself.
+CANCEL, CREDIT = "$cancel", "$credit"
+
+#: The web page offers this subprotocol, which relays pass on. The metrics count all reads of such a stream as one
+#: operation, so that an open page does not look like the traffic of an application.
+PAGE_SUBPROTOCOL = "mufakat.page"
+PAGE_READ = RequestKind("node.page")
+
+Find = Callable[[str, "Stream"], Operation]
+
+log = SparseLog(get_logger("services.http.stream"))
+
+
+class CancelBody(Struct, forbid_unknown_fields=True):
+    """The body of `$cancel`. `of` is the id of the target request."""
+
+    of: Annotated[int, Meta(ge=1, le=ID_MAX)]
+
+
+class CreditBody(CancelBody, forbid_unknown_fields=True):
+    """The body of `$credit`, which allows the request `of` to send `count` more events."""
+
+    count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
+
+
+class StreamCall(Call):
+    """The `Call` for a stream request. It skips the same-origin check, which the WebSocket handshake has done."""
+
+    __slots__ = ("_asked", "_stream", "credit", "is_over")
+
+    protocol: ClassVar[str] = "stream"
+    stays_connected: ClassVar[bool] = True
+
+    def __init__(self, stream: "Stream", group: str, asked: StreamRequest) -> None:
+        super().__init__(stream.context, group, stream.token)
+        self._stream = stream
+        self._asked = asked
+        if asked.options.timeout_ms:
+            self.deadline_ms = self.context.environment.clock_ms() + asked.options.timeout_ms
+        #: Set only for a streaming operation.
+        self.credit: Credit | None = None
+        #: True if the request has failed or was cancelled.
+        self.is_over = False
+
+    @property
+    def given_key(self) -> str | None:
+        return self._asked.options.idempotency_key
+
+    @property
+    def asked_from(self) -> str | None:
+        return self._stream.asked_from
+
+    @property
+    def accept(self) -> str:
+        return "application/json"
+
+    def replicate_at(
+        self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        return self._with_flow_control(node, partial(super().replicate_at, node, command, asked, step=step))
+
+    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+        return self._with_flow_control(self.node(), partial(super().replicate_without_key, command))
+
+    def is_disconnected(self) -> bool:
+        return self._stream.is_disconnected()
+
+    def is_behind_others(self) -> bool:
+        return self._stream.quota_of(self.group).has_waiting
+
+    async def wait_credit(self) -> int:
+        assert self.credit is not None, "only streaming operations have credit"
+        count = await self.credit.wait()
+        if not count:
+            raise refused("stopping")
+        return count
+
+    @property
+    def connection_state(self) -> dict[type, Any]:
+        return self._stream.kept
+
+    def on_disconnect(self, do: Callable[[], None]) -> None:
+        self._stream.on_disconnect(do)
+
+    async def _with_flow_control(
+        self, node: RaftNode, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]
+    ) -> dict[str, Any]:
+        """Runs `propose` once flow control allows this stream to propose another command."""
+        quota = self._stream.quota_of(self.group)
+        if not quota.try_take_slot():
+            extension = node.deadlines.admission(self.deadline_ms)
+            await quota.wait_for_slot(memoryview(self._asked.body).nbytes, extension)
+        try:
+            if self.is_over:
+                # The request was cancelled, but its operation is still running. Reject its further commands.
+                raise refused("cancelled")
+            return await propose()
+        except (NoLeader, NoQuorum) as error:
+            quota.reject_waiting(error)
+            raise
+        finally:
+            quota.leave()
+
+
+class Stream:
+    """One client's stream.
+
+    Args:
+        socket: a prepared WebSocket.
+        token: the access token from the handshake.
+        find: returns the operation for a name in a request, or raises `ApiError`.
+        asked_from: the address of the client.
+    """
+
+    def __init__(
+        self, context: NodeContext, request: web.Request, socket: web.WebSocketResponse, token: Token | None,
+        find: Find, asked_from: str | None,
+    ) -> None:  # fmt: skip
+        self.context = context
+        self.token = token
+        self.asked_from = asked_from
+        self._request = request
+        self._usage = usage_of(request.protocol)
+        offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
+        self._is_page = PAGE_SUBPROTOCOL in map(str.strip, offered.split(","))
+        self._socket = socket
+        self._find = find
+        self._outbox = Outbox(request, socket, self.is_disconnected, self._on_overflow)
+        self._asker = ClientActivity()
+        #: This stream's flow control quota for each Raft group.
+        self._quotas: dict[str, ClientQuota] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        #: The credit of each streaming request, by request id.
+        self._credits: dict[int, Credit] = {}
+        #: State that operations keep between requests of this stream, such as its unacknowledged queue messages.
+        self.kept: dict[type, Any] = {}
+        #: Callbacks to run after the client disconnects.
+        self._on_disconnect: list[Callable[[], None]] = []
+        #: The timeout around the loop that reads frames, or None. At shutdown, it is made to expire to end the loop.
+        self._listening: asyncio.Timeout | None = None
+        self._pinging: asyncio.TimerHandle
+
+    def is_disconnected(self) -> bool:
+        return has_hung_up(self._request, self.context.environment.is_hung_up)
+
+    def on_disconnect(self, do: Callable[[], None]) -> None:
+        self._on_disconnect.append(do)
+
+    def quota_of(self, group: str) -> ClientQuota:
+        quota = self._quotas.get(group)
+        if quota is None:
+            quota = self._quotas[group] = ClientQuota(self.context.sharing, self._asker)
+        return quota
+
+    async def run(self, greeting: Any) -> None:
+        """Serves requests until the client disconnects or `leave` is called."""
+        self._outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, greeting))
+        if (connection := self._socket.get_extra_info("socket")) is not None:
+            set_tcp_options(connection, {"TCP_USER_TIMEOUT": SILENCE_MS})
+        self._ping_later()
+        try:
+            await self._listen()
+        except TimeoutError:
+            await self._close(WSCloseCode.GOING_AWAY, b"this node stops; use another")
+        except ApiError as error:
+            # Stop reading after a protocol error, because later frames could be misinterpreted.
+            self._outbox.send(encode_error(SOCKET_ID, error))
+            await self._close(WSCloseCode.POLICY_VIOLATION)
+        finally:
+            self._pinging.cancel()
+            # Clean up in a separate task, because a lost connection can cancel this task even during the cleanup.
+            await asyncio.shield(self.context.background.start("end a stream", self._end()))
+
+    def _ping_later(self) -> None:
+        self._pinging = asyncio.get_running_loop().call_later(PING_SECONDS, self._ping)
+
+    def _ping(self) -> None:
+        self._outbox.ping()
+        self._ping_later()
+
+    async def _listen(self) -> None:
+        """Reads frames. Raises `ApiError` for an invalid frame, and TimeoutError after `leave` is called."""
+        intake = Intake(self._request, self.context.settings, self.context.large_requests)
+        async with asyncio.timeout(None) as self._listening:
+            try:
+                async for message in self._socket:
+                    if message.type is WSMsgType.BINARY:
+                        raise bad_request("This frame is binary; send text.")
+                    if intake.is_large(message):
+                        await intake.claim(len(message.data))
+                        await self._begin_large(message.data)
+                    elif message.type is WSMsgType.TEXT:
+                        await self._begin_all(requests_in(message.data))
+                    elif message.type is WSMsgType.PING:
+                        with suppress(ConnectionError):
+                            await self._socket.pong(message.data)
+                    # Otherwise an idle stream would keep its last frame in memory.
+                    del message
+            finally:
+                self._listening = None
+                intake.close()
+
+    async def leave(self) -> None:
+        """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
+        for credit in self._credits.values():
+            credit.end()
+        # Skip the disconnect callbacks, which would requeue the client's unacknowledged messages. The client is
+        # still alive and can acknowledge them on another node.
+        self._on_disconnect.clear()
+        if self._tasks:
+            await asyncio.wait(tuple(self._tasks.values()), timeout=LEAVE_SECONDS_MAX)
+        # Let the reading task close the socket. If another task closes it, aiohttp does not wait for the client's
+        # close frame, and a client that is still sending would lose the last responses.
+        if self._listening is not None:
+            self._listening.reschedule(0)
+
+    async def _close(self, code: WSCloseCode, why: bytes = b"") -> None:
+        """Flushes the remaining responses and sends a close frame. Aborts the connection on a timeout."""
+        try:
+            async with asyncio.timeout(CLOSE_SECONDS_MAX):
+                await self._outbox.flush()
+                await self._socket.close(code=code, message=why)
+        except TimeoutError:
+            self._abort()
+
+    async def _end(self) -> None:
+        """Cleans up after the stream has closed. Cancels the running requests, undoes the finished requests whose
+        responses were never sent, and runs the disconnect callbacks."""
+        tasks = tuple(self._tasks.values())
+        async for task in in_batches(tasks):
+            task.cancel()
+        if left := [task for task in tasks if not task.done()]:
+            await asyncio.wait(left)
+        self._outbox.drop()
+        for do in self._on_disconnect:
+            do()
+
+    def _on_overflow(self) -> None:
+        log.warning("a client does not read its responses", "disconnected", address=self.asked_from)
+        self._abort()
+
+    def _abort(self) -> None:
+        if self._request.transport is not None:
+            self._request.transport.abort()
+
+    # Requests
+
+    async def _begin_all(self, requests: list[StreamRequest]) -> None:
+        """Starts the requests of a frame. If a request id is not unique, starts none and raises `ApiError`."""
+        ids = {asked.id for asked in requests}
+        if len(ids) < len(requests) or not self._tasks.keys().isdisjoint(ids):
+            ((twice, _),) = Counter([*self._tasks, *(asked.id for asked in requests)]).most_common(1)
+            raise bad_request(f"The id {twice} is already in use; give each request a unique id.")
+        async for asked in in_batches(requests):
+            self._begin(asked)
+
+    async def _begin_large(self, frame: bytes) -> None:
+        """Starts the request of a large frame. Releases the frame's share of the budget when the request ends."""
+        budget, size, task = self.context.large_requests, len(frame), None
+        try:
+            await self.context.body_budget.wait(size)
+            asked = only_request_in(frame)
+            if asked is None or asked.operation not in LARGE_OPERATIONS:
+                await self._close(WSCloseCode.MESSAGE_TOO_BIG)
+                return
+            await self._begin_all([asked])
+            task = self._tasks.get(asked.id)
+        finally:
+            if task is None:
+                budget.release(size)
+            else:
+                task.add_done_callback(lambda _: budget.release(size))
+
+    def _begin(self, asked: StreamRequest) -> None:
+        self._usage.requests += 1
+        try:
+            if asked.operation.startswith("$"):
+                self._handle_control(asked)
+                return
+            if len(self._tasks) >= REQUESTS_MAX:
+                raise refused("overloaded", f"This stream has {REQUESTS_MAX} requests in progress. Not executed.")
+            operation = self._find(asked.operation, self)
+        except ApiError as error:
+            self._outbox.send(encode_error(asked.id, error))
+            return
+        work = self._stream_events if operation.kind is Kind.EVENTS else self._execute
+        self._tasks[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
+
+    def _handle_control(self, asked: StreamRequest) -> None:
+        """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
+        if asked.operation == CANCEL:
+            of = decode_body(bytes(asked.body), CancelBody).of
+            # Let the target task start first. If it were cancelled before it starts, it would never send its 499.
+            asyncio.get_running_loop().call_soon(self._cancel, of)
+            exists = of in self._tasks
+        elif asked.operation == CREDIT:
+            grant = decode_body(bytes(asked.body), CreditBody)
+            credit = self._credits.get(grant.of)
+            exists = credit is not None
+            if credit is not None:
+                credit.add(grant.count)
+        else:
+            raise refused("no_such_route", f"A stream accepts only `{CANCEL}`, `{CREDIT}` and operation names.")
+        answer = {"ok": True} if exists else {"ok": False, "reason": "not_under_way"}
+        self._outbox.send(encode_response(asked.id, 200, answer))
+
+    def _cancel(self, of: int) -> None:
+        task = self._tasks.get(of)
+        if task is not None:
+            task.cancel()
+
+    async def _answer(
+        self, asked: StreamRequest, operation: Operation, work: Callable[[StreamCall, Operation, StreamRequest], Any]
+    ) -> None:
+        """Runs a request and queues its response or its error."""
+        began = perf_counter()
+        call = StreamCall(self, operation.group, asked)
+        status, encoded, is_declined = 200, b"", False
+        try:
+            answer = await work(call, operation, asked)
+            if call.has_large_answer:
+                self._outbox.send_large(LargeResponse(self.context, [[asked.id, status, answer]]))
+            else:
+                encoded = encode_response(asked.id, status, answer)
+            is_declined = not getattr(answer, "ok", True)
+        except (Exception, asyncio.CancelledError) as error:
+            call.is_over = True
+            # Undo the operation's effect, if it had one, because the client receives an error.
+            if call.undo is not None:
+                call.undo()
+                call.undo = None
+            refusal = self._to_api_error(error, operation)
+            status, encoded = refusal.status, encode_error(asked.id, refusal)
+        finally:
+            del self._tasks[asked.id]
+        if encoded:
+            self._outbox.send(encoded, call.undo)
+        self._count(operation, status, perf_counter() - began, is_declined=is_declined)
+
+    def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
+        metrics = self.context.metrics
+        if self._is_page and (operation.right == "reader" or operation.at.method == GET):
+            metrics.requests[PAGE_READ, status].observe(seconds)
+            return
+        metrics.mufakat_stream_request_seconds.labels(operation.name, str(status)).observe(seconds)
+        if is_declined:
+            metrics.declined[operation.name] += 1
+        elif status == CLIENT_CLOSED_REQUEST and operation.kind is Kind.ANSWER:
+            self.context.note_client_left(operation.name, operation.group)
+
+    async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
+        if operation.name in LARGE_OPERATIONS and len(memoryview(asked.body)) > self.context.settings.body_bytes_max:
+            body = await decode_large(memoryview(asked.body), operation.body, self.context)
+        else:
+            body = decode_body(bytes(asked.body), operation.body)
+        if self.context.starting:
+            await self.context.wait_started(operation.group, call.deadline_ms)
+        answer = await operation.carry_out(call, body)
+        return answer.body.decode() if type(answer) is Text else answer
+
+    async def _stream_events(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
+        """Sends the events of a streaming operation while the client grants credit."""
+        body = decode_body(bytes(asked.body), operation.body)
+        credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
+        try:
+            await self.context.wait_started(operation.group, call.deadline_ms)
+            async with aclosing(operation.carry_out(call, body)) as events:
+                async for batch in events:
+                    for event in batch:
+                        if not await credit.take():
+                            raise refused("stopping")
+                        payload = {"event": event.name, "position": event.position, "data": event.data}
+                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
+                    await self._outbox.wait_capacity()
+            return {"ok": True}
+        finally:
+            del self._credits[asked.id]
+
+    def _to_api_error(self, error: BaseException, operation: Operation) -> ApiError:
+        if isinstance(error, ApiError):
+            return error
+        if isinstance(error, asyncio.CancelledError):
+            return refused("cancelled")
+        known = from_raft(error) if isinstance(error, Exception) else None
+        if known is None:
+            log.error("request failed", f"{operation.name} {type(error).__name__}", exc_info=error)
+        return known or internal_error()

@@ -1,0 +1,1 @@
+"""The state that a client keeps between its commands: replies, transactions, tracked keys and waits."""

@@ -1,0 +1,261 @@
+"""Decides when a blocked Redis client tries its command again, so that clients are served in order of arrival.
+
+A client that is blocked, for example in `BLPOP`, costs nothing while it sleeps. When its key is written, the node
+wakes one client per element, oldest first. Waking removes no element: each client just runs its command again.
+
+For each key, a node publishes the arrival time of its oldest client in a replicated table. If another node has an
+older client, that client goes first. This node waits for at most `PATIENCE_SECONDS`, as the other node may be frozen.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from math import inf
+from typing import NamedTuple
+
+from mufakat_server.common.system.runtime import settle
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.line import Transition
+from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
+from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, SUBSCRIPTIONS_TOPIC
+
+from .subscription_table import Registry
+
+PATIENCE_SECONDS = 0.1
+#: Maximum number of clients that are woken in one iteration of the event loop.
+WOKEN_PER_TURN_MAX = 100
+#: Consumer group names are truncated to this length in the table. A collision of two names only causes a short delay.
+GROUP_BYTES_MAX = 256
+
+
+class Demand(NamedTuple):
+    """What a client waits for at one key."""
+
+    name: str
+    kind: str
+    #: Clients with the same `group` compete for elements. It is b"" for pops, and the consumer group for
+    #: `XREADGROUP`. It is None for `XREAD`, which takes nothing away from other clients.
+    group: bytes | None
+    #: Returns how many clients a value can serve, or None if the command would fail. For a missing key, pass None.
+    supply: Callable[[Collection | None], int | None]
+
+    @property
+    def row(self) -> bytes:
+        """The name under which the arrival time is published for this key, kind and group."""
+        group = b"" if self.group is None else b":" + self.group[:GROUP_BYTES_MAX]
+        return b"%b\0%b%b" % (self.name.encode(), self.kind.encode(), group)
+
+
+class Wait(NamedTuple):
+    """A blocking command: its arguments for each attempt, its timeout (0 means none) and its keys."""
+
+    arguments: list[bytes]
+    timeout_ms: int
+    demands: list[Demand]
+    #: True if the command has an effect even if it finds nothing to take.
+    tries_first: bool = False
+
+
+class Waiter:
+    """One blocked client."""
+
+    def __init__(self, demands: Sequence[Demand], arrived_ms: int) -> None:
+        self.demands = demands
+        self.arrived_ms = arrived_ms
+        #: Pending while the client sleeps. Done once the client is woken to try its command.
+        self.woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        #: The reason why the client must stop waiting.
+        self.error: Exception | None = None
+        self._on_end: Callable[[], None] = lambda: None
+
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        """Replaces the function that `end` calls. Calls it at once if the wait has ended."""
+        self._on_end = callback
+        if self.error is not None:
+            callback()
+
+    def end(self, error: Exception) -> None:
+        self.error = error
+        self._on_end()
+        settle(self.woken, None)
+
+
+class _Queue:
+    """The clients that compete for one key, oldest first."""
+
+    def __init__(self) -> None:
+        self.waiters: dict[Waiter, Demand] = {}
+        #: Limits how long this node lets an older client of another node go first. Then `is_impatient` is set.
+        self.timer: asyncio.TimerHandle | None = None
+        self.is_impatient = False
+
+    def reset_patience(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        self.timer, self.is_impatient = None, False
+
+
+class Waiters:
+    def __init__(self, node: RaftNode, registry: Registry) -> None:
+        self._node = node
+        self._registry = registry
+        #: Key -> `(kind, group)` -> queue.
+        self._queues: dict[str, dict[tuple[str, bytes | None], _Queue]] = {}
+        self._all: dict[Waiter, None] = {}
+        #: The keys that must be checked for clients to wake.
+        self._changed: dict[str, None] = {}
+        #: Functions that cancel the event subscriptions, which exist only while a client is blocked.
+        self._unsubscribe: list[Callable[[], None]] = []
+
+    def __len__(self) -> int:
+        return len(self._all)
+
+    def has_spare(self, demands: Iterable[Demand]) -> bool:
+        """Returns True if one of the keys has more elements than blocked clients, so a new client need not queue."""
+        for demand in demands:
+            supply, older = self._supply(demand, is_new=True), 0
+            if supply and demand.group is not None:
+                queue = self._queues.get(demand.name, {}).get((demand.kind, demand.group))
+                older = len(queue.waiters if queue else ()) + len(self._arrivals_elsewhere(demand))
+            if supply > older:
+                return True
+        return False
+
+    def would_fail(self, demands: Iterable[Demand]) -> bool:
+        """Returns True if a new client gets an error because of one of its keys."""
+        return any(self._supply(demand, is_new=True) == inf for demand in demands)
+
+    def has_supply(self, demands: Iterable[Demand]) -> bool:
+        """Returns True if one of the keys gives a blocked client a reason to stop waiting."""
+        return any(map(self._supply, demands))
+
+    def join(self, demands: Iterable[Demand]) -> Waiter:
+        """Adds a client, which must call `leave` later. Raises `RedisError` if there is no memory for it."""
+        distinct = [*{demand.name: demand for demand in demands}.values()]
+        self._registry.reserve(demand.row for demand in distinct)
+        waiter = Waiter(distinct, max(1, self._node.cluster_time_ms()))
+        self._all[waiter] = None
+        for demand in distinct:
+            queue = self._queues.setdefault(demand.name, {}).setdefault((demand.kind, demand.group), _Queue())
+            queue.waiters[waiter] = demand
+            if len(queue.waiters) == 1 and demand.group is not None:
+                self._registry.set(BLOCKED, demand.row, waiter.arrived_ms)
+        if not self._unsubscribe:
+            self._unsubscribe = [
+                self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
+                self._node.subscribe(SUBSCRIPTIONS_TOPIC, self._on_subscriptions),
+                self._node.subscribe(RESTORED_TOPIC, lambda _: self._examine(self._queues)),
+                self._node.subscribe(LEADERLESS_TOPIC, self._end_all),
+                self._node.subscribe(CLOSED_TOPIC, self._end_all),
+            ]
+        return waiter
+
+    async def sleep(self, waiter: Waiter, deadline: float | None) -> bool:
+        """Waits until the client should try its command. Returns False at the deadline. Raises `Waiter.error`."""
+        if waiter.error is None:
+            waiter.woken = asyncio.get_running_loop().create_future()
+            self._examine(demand.name for demand in waiter.demands)
+            try:
+                async with asyncio.timeout_at(deadline):
+                    await waiter.woken
+            except TimeoutError:
+                return False
+        if waiter.error is not None:
+            raise waiter.error
+        return True
+
+    def leave(self, waiter: Waiter) -> None:
+        del self._all[waiter]
+        self._registry.release(demand.row for demand in waiter.demands)
+        for demand in waiter.demands:
+            queues = self._queues[demand.name]
+            queue = queues[demand.kind, demand.group]
+            del queue.waiters[waiter]
+            if demand.group is not None:
+                self._registry.set(BLOCKED, demand.row, next(iter(queue.waiters)).arrived_ms if queue.waiters else 0)
+            if not queue.waiters:
+                queue.reset_patience()
+                del queues[demand.kind, demand.group]
+            if not queues:
+                del self._queues[demand.name]
+        # The client may leave without taking the element that it was woken for. Offer it to the next client.
+        self._examine(demand.name for demand in waiter.demands if demand.group is not None)
+        while self._unsubscribe and not self._all:
+            self._unsubscribe.pop()()
+
+    def _supply(self, demand: Demand, *, is_new: bool = False) -> float:
+        """Returns how many clients the key can serve. Returns infinity if the command would fail for them all. A key
+        of another type fails a new client. For a blocked client, it is like a missing key."""
+        line = self._node.machine.inner.line(demand.name)
+        is_live = line is not None and self._node.machine.inner.is_live(line, self._node.cluster_time_ms())
+        value = line.value if is_live else None
+        if value is not None and (isinstance(value, bytes) or value.kind != demand.kind):
+            if is_new:
+                return inf
+            value = None
+        supply = demand.supply(value)
+        return inf if supply is None else supply
+
+    def _arrivals_elsewhere(self, demand: Demand) -> list[tuple[int, str]]:
+        """Returns `(arrival time of its oldest client, node id)` for each other node that has competing clients."""
+        row, own = demand.row, self._node.id
+        return [(rows[row], node) for node, rows in self._registry.rows(BLOCKED) if node != own and row in rows]
+
+    def _examine(self, names: Iterable[str]) -> None:
+        was_idle = not self._changed
+        self._changed.update((name, None) for name in names if name in self._queues)
+        if was_idle and self._changed:
+            asyncio.get_running_loop().call_soon(self._wake)
+
+    def _wake(self) -> None:
+        changed, self._changed, left = self._changed, {}, WOKEN_PER_TURN_MAX
+        for name in changed:
+            for queue in self._queues.get(name, {}).values():
+                left = self._wake_queue(queue, left)
+            if not left:
+                self._examine([name])
+
+    def _wake_queue(self, queue: _Queue, left: int) -> int:
+        """Wakes the clients that the key can serve, but at most `left`. Returns how many more may be woken."""
+        first = next(iter(queue.waiters.values()))
+        competes = first.group is not None
+        supply = self._supply(first) if competes else inf
+        if not supply:
+            queue.reset_patience()
+            return left
+        elsewhere = self._arrivals_elsewhere(first) if competes and not queue.is_impatient else []
+        for waiter, demand in queue.waiters.items():
+            if not supply or not left:
+                break
+            supply -= 1
+            if waiter.woken.done() or not (competes or self._supply(demand)):
+                continue
+            if elsewhere and min(elsewhere) < (waiter.arrived_ms, self._node.id):
+                if queue.timer is None:
+                    loop = asyncio.get_running_loop()
+                    queue.timer = loop.call_later(PATIENCE_SECONDS, self._lose_patience, queue, first.name)
+                break
+            waiter.woken.set_result(None)
+            left -= 1
+        return left
+
+    def _lose_patience(self, queue: _Queue, name: str) -> None:
+        queue.is_impatient = True
+        self._examine([name])
+
+    def _on_transitions(self, transitions: Iterable[Transition]) -> None:
+        for each in transitions:
+            if each.key in self._queues and each.version_after != each.version_before:
+                self._examine((each.key,))
+
+    def _on_subscriptions(self, command: SetSubscriptions) -> None:
+        self._examine(name.partition(b"\0")[0].decode() for kind, name, _ in command.items if kind == BLOCKED)
+
+    def _end_all(self, error: RaftError) -> None:
+        """Fails all blocked commands, so that their clients can use another node."""
+        for waiter in self._all:
+            waiter.end(error)

@@ -1,0 +1,1 @@
+"""The Redis commands about a connection or the server."""

@@ -1,0 +1,76 @@
+"""Implements the commands that Sentinel clients use to find a node: `SENTINEL` and `ROLE`."""
+
+from typing import Any
+
+from mufakat_server.common.settings.parsers import Address
+
+from ...failover.sentinel import Sentinel, run_id
+from ...resp.replies import RedisError, Unavailable
+from ...session import Session
+from ...table import Arguments, connection
+
+#: Every node is a master for some clients and a replica for others, and cannot tell which role a client expects. A
+#: client that expects a replica ends its connection name with this text.
+REPLICA_SUFFIX = b"mufakat-replica"
+
+
+@connection("sentinel", -2, is_queued=False)
+async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
+    sentinel, reached = session.call.context.parts[Sentinel], session.reached
+    await sentinel.availability.is_complete.wait()
+    sentinel.look()
+    reply = _sentinel_reply(sentinel, reached, arguments)
+    # A client that finds no master sends no other command. So only this command can show its failure.
+    return Unavailable([reply]) if sentinel.master("", reached) is None else reply
+
+
+def _sentinel_reply(sentinel: Sentinel, reached: Address, arguments: Arguments) -> Any:
+    subcommand = arguments[1].upper()
+    if len(arguments) == 2:
+        if subcommand == b"MASTERS":
+            return [sentinel.master_row(name, reached) for name in sentinel.names if not sentinel.declines(name)]
+        if subcommand == b"MYID":
+            return run_id(sentinel.node_id)
+    elif len(arguments) == 3:
+        name = arguments[2].decode("utf-8", "replace")
+        if subcommand in (b"GET-MASTER-ADDR-BY-NAME", b"MASTER") and sentinel.declines(name):
+            raise RedisError(f"ERR this node is the master of {name}; use another node as the Sentinel")
+        if subcommand == b"GET-MASTER-ADDR-BY-NAME":
+            master = sentinel.master(name, reached)
+            return None if master is None else [master.host.encode(), b"%d" % master.port]
+        if subcommand == b"MASTER":
+            return sentinel.master_row(name, reached)
+        if subcommand in (b"REPLICAS", b"SLAVES"):
+            return sentinel.replica_rows(name, reached)
+        if subcommand == b"SENTINELS":
+            return sentinel.sentinel_rows(name, reached)
+        if subcommand == b"CKQUORUM":
+            if sentinel.master(name, reached) is None:
+                raise RedisError("NOQUORUM no node is known to be available")
+            return "OK a node is available. Quorum and failover authorization can be reached"
+    raise RedisError(
+        "ERR SENTINEL supports only GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SENTINELS, CKQUORUM and "
+        "MYID; the nodes elect their leader automatically"
+    )
+
+
+@connection("role", 1)
+def role(session: Session, arguments: Arguments) -> Any:
+    sentinel = session.call.context.parts[Sentinel]
+    offset = session.call.node().status().applied_index
+    if is_master_for(session):
+        return [b"master", offset, []]
+    master = sentinel.master("", session.reached)
+    if master is None:
+        return [b"slave", b"", 0, b"connect", offset]
+    return [b"slave", master.host.encode(), master.port, b"connected", offset]
+
+
+def is_master_for(session: Session) -> bool:
+    """Returns whether this node reports the role `master` to the client. The role does not restrict any command."""
+    return session.call.context.parts[Sentinel].serves() and not session.name.endswith(REPLICA_SUFFIX)
+
+
+def replication_of(session: Session) -> dict[str, Any]:
+    """Returns the section `Replication` of `INFO`."""
+    return {"role": "master" if is_master_for(session) else "slave", "connected_slaves": 0}

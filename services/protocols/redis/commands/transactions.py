@@ -1,0 +1,135 @@
+"""Implements Redis transactions: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`."""
+
+import asyncio
+from inspect import isawaitable
+from itertools import chain
+from operator import itemgetter
+from typing import Any
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.services.base.api.audit import result_of
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.reading import read_rows
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.cache.request_limits import limits_of
+
+from ..client_state.watches import Watch, Watches
+from ..resp.key_names import name_of
+from ..resp.replies import NO_ARRAY, OK, Encoded, RedisError, encode
+from ..session import Session
+from ..table import Arguments, Command, connection
+from ..writes.batch import COMMANDS_MAX, is_for_origin
+
+
+async def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None) -> list[Any]:
+    """Runs a transaction and returns the pieces of its reply (see `is_for_origin`)."""
+    is_read_only = all(command.right == "reader" for command, _ in queue[:COMMANDS_MAX])
+    outcomes: list[Any] = []
+    while not outcomes:
+        request = session.request([*map(itemgetter(1), queue)])
+        request.is_transaction = True
+        if watch is not None:
+            if watch.is_dirty:
+                return [NO_ARRAY]
+            request.watched, request.watched_index = watch.versions, session.call.node().applier.applied_index
+        outcomes = await session.run_alone(request, is_read=True, tries_locally=is_read_only)
+    return outcomes
+
+
+async def _finish(session: Session, command: Command, words: Arguments, encoded: bytes) -> bytes:
+    """Applies a command of a committed transaction to the session, and returns its encoded reply."""
+    error = RedisError(encoded[1:-2].decode()) if encoded.startswith(b"-") else None
+    if command.is_audited:
+        _audit(session, words, error)
+    elif command.name == "select" and error is None:
+        session.database = int(words[1])
+    elif command.on_staged is None:
+        assert command.on_session is not None, "a command has an implementation"
+        try:
+            reply = command.on_session(session, words)
+            reply = await reply if isawaitable(reply) else reply
+        except (RedisError, ApiError, RaftError) as failure:
+            # The other commands have had their effect, so the transaction as a whole must not fail.
+            reply = failure if isinstance(failure, RedisError) else RedisError(f"ERR {failure}")
+        return encode(reply, session.protocol)
+    return encoded
+
+
+@connection("multi", 1)
+def multi(session: Session, arguments: Arguments) -> Any:
+    if session.queue is not None:
+        raise RedisError("ERR MULTI calls can not be nested")
+    session.queue = []
+    return OK
+
+
+@connection("discard", 1)
+def discard(session: Session, arguments: Arguments) -> Any:
+    if session.queue is None:
+        raise RedisError("ERR DISCARD without MULTI")
+    session.end_transaction()
+    return OK
+
+
+@connection("exec", 1)
+async def execute(session: Session, arguments: Arguments) -> Any:
+    queue, is_aborted, watch = session.queue, session.is_aborted, session.watch
+    if queue is None:
+        raise RedisError("ERR EXEC without MULTI")
+    # Detach the watch from the session, so that an `UNWATCH` inside the transaction cannot end it early.
+    session.watch = None
+    session.end_transaction()
+    try:
+        if is_aborted:
+            raise RedisError("EXECABORT Transaction discarded because of previous errors.")
+        outcomes = await _run(session, queue, watch)
+    except BaseException as error:
+        for command, words in queue:
+            if command.is_audited:
+                _audit(session, words, error)
+        raise
+    finally:
+        if watch is not None:
+            session.call.context.parts[Watches].end(watch)
+    if len(outcomes) == 1:
+        return outcomes[0]
+    own = [(command, words) for command, words in queue if is_for_origin(command)]
+    for (command, words), pieces in zip(own, outcomes[1::2], strict=True):
+        pieces[0] = await _finish(session, command, words, pieces[0])
+    return Encoded(chain.from_iterable(outcomes))
+
+
+def _audit(session: Session, words: Arguments, error: BaseException | None) -> None:
+    session.call.audit_entry(words, "ok" if error is None else result_of(error), session.database).write()
+
+
+@connection("watch", -2)
+async def watch(session: Session, arguments: Arguments) -> Any:
+    if session.queue is not None:
+        raise RedisError("ERR WATCH inside MULTI is not allowed")
+    context, watched = session.call.context, session.watch or Watch()
+    limits = limits_of(context)
+    if len(arguments) - 1 + len(watched.versions) > limits.items:
+        raise RedisError(f"ERR {limits.exceeded('items', 'too many keys are watched')}")
+    await context.wait_started(GROUP, session.call.deadline_ms)
+    for first in range(1, len(arguments), KEYS_MAX):
+        keys = arguments[first : first + KEYS_MAX]
+        for key in keys:
+            session.call.check_key(key)
+        names = {name_of(key, limits.key_bytes, session.database): None for key in keys}
+        new = [name for name in names if name not in watched.versions]
+        if watched.size + sum(map(len, new)) > limits.data_bytes:
+            raise RedisError(f"ERR {limits.exceeded('command_bytes', 'the watched keys have too many bytes')}")
+        for name, row in (await read_rows(session.call, new)).items():
+            context.parts[Watches].add(watched, name, 0 if row is None else row.version)
+        session.watch = watched
+        if len(keys) == KEYS_MAX:
+            await asyncio.sleep(0)
+    return OK
+
+
+@connection("unwatch", 1)
+def unwatch(session: Session, arguments: Arguments) -> Any:
+    session.unwatch()
+    return OK

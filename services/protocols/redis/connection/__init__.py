@@ -1,0 +1,1 @@
+"""Reads the commands of one connection and answers them."""

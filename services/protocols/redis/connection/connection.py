@@ -1,0 +1,428 @@
+"""Handles one Redis client connection: reads commands and writes their replies in order.
+
+A command takes one of three paths:
+
+    a read of a locally cached key  gets its reply at once, without an asyncio task
+    commands that write keys        run in a batch that is replicated as one log entry, usually without a task
+    all other commands              run in an asyncio task, which ends when no command is left
+
+While the client does not read its replies, the connection runs no commands.
+`services.protocols.redis.connection.flow_control` limits the input.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from time import perf_counter
+from typing import Any, cast
+
+from mufakat_server.common.net.connection_usage import Usage
+from mufakat_server.common.system.runtime import settle
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
+from mufakat_server.services.base.api.errors import refused
+
+from ..client_state.output import HELD_BYTES_MAX
+from ..pubsub.channels import Channels
+from ..resp.parser import SINGLE_BYTES_MAX, ProtocolError, Requests
+from ..resp.replies import RedisError, encode
+from ..session import ConnectionMemory, Session
+from ..table import COMMANDS, Arguments
+from .abandoned_commands import Pauses
+from .answering import Answering, ClientCommand
+from .flow_control import command_limits
+from .graceful_close import Finisher
+from .local_hits import known_reads, read_of, remember
+from .memory_budget import FREE_BYTES, MemoryBudget
+
+#: Maximum number of reply bytes that are buffered before they are written.
+WRITTEN_BYTES_MAX = 64 * 1024
+#: A connection yields to the event loop after this many commands or this many reply bytes.
+COMMANDS_PER_TURN, BYTES_PER_TURN = 200, 32 * 1024
+#: A command with more words runs by itself.
+WORDS_MAX = 1_000
+#: During a blocking command such as `BLPOP`, up to this many further bytes are read, to notice a disconnect.
+BLOCKED_BYTES_MAX = 1 << 20
+
+TASK_NAME = "serve a client of Redis"
+
+log = SparseLog(get_logger("services.redis"))
+
+
+class RedisConnection(Answering):
+    """The asyncio protocol of one Redis client connection.
+
+    Args:
+        on_open: creates the session. Raises `RedisError` if there are too many connections.
+        on_close: called when the connection has ended.
+    """
+
+    def __init__(
+        self,
+        on_open: "Callable[[RedisConnection, asyncio.Transport], Session]",
+        on_close: "Callable[[RedisConnection], None]",
+    ) -> None:
+        super().__init__()
+        self._on_open = on_open
+        self._on_close = on_close
+        #: True if `data_received` may handle a single short command without buffering it (the fast path).
+        self._is_fast_path_open = False
+        #: Set while commands run in a task.
+        self.task: asyncio.Task[None] | None = None
+        #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
+        self._is_eof = self._is_lost = False
+        #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
+        self._reads_until = 0
+        #: Commands and reply bytes since this connection last yielded to the event loop.
+        self._turn_commands = self._turn_bytes = 0
+        #: The protocol error after which no more input is parsed.
+        self._broken: RedisError | None = None
+        #: A callback that builds the next push message. None if no push message is scheduled.
+        self._next_push: Callable[[], Any] | None = None
+        #: Sends the last replies before a graceful close. None until `finish` is called.
+        self._finisher: Finisher | None = None
+        self.usage = Usage("redis", asyncio.get_running_loop().time())
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        try:
+            session = self._on_open(self, self.transport)
+        except RedisError as error:
+            self.transport.write(encode(error, 2))
+            self.transport.close()
+            return
+        self.session = session
+        self._send = self.transport.write
+        context = session.call.context
+        self._requests = Requests(partial(command_limits, session))
+        self._budget = context.parts[MemoryBudget]
+        self._channels: Channels = context.parts[Channels]
+        self._prepare_hits(session)
+        self._pauses: Pauses = context.parts[Pauses]
+        self._update_fast_path(session)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_fast_path_open = False
+        if self.session is not None:
+            self.session.call.is_gone = True
+        self._drop_backlog()
+        super()._on_drained()
+        if self._is_serving:
+            # As in Redis, the commands that were already received still run. `on_close` is called after them.
+            self._is_lost = True
+            self._end_wait()
+        else:
+            self._close()
+
+    def eof_received(self) -> bool:
+        """Returns True to keep the connection open for pending replies. A TLS connection cannot stay half open."""
+        assert self.transport is not None
+        self._is_eof = self._is_serving and self.transport.get_extra_info("ssl_object") is None
+        self._end_wait()
+        if self._finisher is not None:
+            self._finisher.flush()
+        return self._is_eof
+
+    def _on_congested(self) -> None:
+        super()._on_congested()
+        self._is_fast_path_open = False
+
+    def _on_drained(self) -> None:
+        super()._on_drained()
+        self._push_if_idle()
+        if self.session is not None:
+            self._update_fast_path(self.session)
+
+    def data_received(self, data: bytes) -> None:
+        session, transport = self.session, self.transport
+        if session is None or transport is None:
+            return
+        if session.is_ending:
+            if self._finisher is not None:
+                self._finisher.on_late_input(data)
+            return
+        words: Arguments | None = None
+        if self._is_fast_path_open and len(data) <= SINGLE_BYTES_MAX:
+            read = known_reads.get(data)
+            if read is None or read.database != session.database:
+                words = self._requests.parse_single(data)
+                if read := None if words is None else read_of(words, session.database):
+                    remember(data, read)
+            if read is not None and (reply := self._hit_reply(read, session.protocol)):
+                self._send(reply)
+                return
+            words = words if read is None else read.words
+        self._is_fast_path_open = False
+        if self._pauses.is_abandoned(transport):
+            transport.abort()
+            return
+        if words is not None:
+            self._start(session, transport, words)
+            return
+        self._requests.feed(data)
+        if not self._is_serving:
+            self._begin(session, transport)
+            return
+        self._held.wake()
+        if self._is_paused:
+            self._continue_reading()
+        elif self._requests.total_bytes > self._reads_until:
+            transport.pause_reading()
+
+    def on_blocked(self) -> None:
+        """Keeps reading during a blocking command, so that `BLPOP` pops nothing for a client that has left."""
+        assert self.transport is not None and self.session is not None
+        self._blocked_s, self.usage.active_s = perf_counter(), asyncio.get_running_loop().time()
+        if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
+            self._end_wait()
+        elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
+            self._reads_until = self._requests.total_bytes + BLOCKED_BYTES_MAX - self._requests.unparsed_bytes
+            self.transport.resume_reading()
+
+    def _end_wait(self) -> None:
+        """Ends a blocking command. The connection then closes without a reply."""
+        if self.session is not None and self.session.waiter is not None:
+            self.session.waiter.end(refused("cancelled" if self._finisher is None else "outcome_unknown"))
+
+    def push_soon(self, build_message: Callable[[], Any]) -> None:
+        """Schedules a push message. The callback builds it, or returns None to send nothing.
+
+        The message is written after the reply to the current command, and only while writing is not paused.
+        """
+        self._next_push = build_message
+        asyncio.get_running_loop().call_soon(self._push_if_idle)
+
+    def _push_if_idle(self) -> None:
+        if self._next_push is not None and not self._is_serving:
+            self._push_now()
+
+    def _push_now(self) -> None:
+        if self._drained is None:
+            build_message, self._next_push = self._next_push, None
+            message = None if build_message is None else build_message()
+            if message is not None and self.session is not None:
+                self.send(encode(message, self.session.protocol))
+
+    def finish(self, *, may_continue: bool) -> asyncio.Future[None]:
+        """Stops running commands, but keeps the connection open. The future completes after the last reply.
+
+        The remaining commands never run, so the client can safely send them to another node. With `may_continue`, a
+        pipeline or transaction that has begun runs to its end first.
+        """
+        session, transport = self.session, self.transport
+        assert session is not None and transport is not None
+        if self._finisher is None:
+            self._finisher = Finisher(session, transport, self._requests, self._is_busy, self.usage.opened_s)
+            self._send, self._is_fast_path_open = self._finisher.write, False
+        self._end_wait()
+        session.is_ending |= not may_continue
+        # Do not wait for a client that is not reading its replies.
+        if not self._is_serving or (session.is_ending and self._is_paused):
+            self._finisher.on_idle()
+        return self._finisher.done
+
+    def leave(self, *, may_continue: bool = False) -> None:
+        """Closes the connection after its last reply. See `finish`."""
+        if self.session is not None:
+            self.finish(may_continue=may_continue).add_done_callback(lambda _: self._close_after_output())
+
+    def client_name(self) -> str:
+        session = self.session
+        if session is None:
+            return ""
+        return session.redacted(session.name or session.library.get("LIB-NAME", b"")).decode()
+
+    @property
+    def descriptor(self) -> int:
+        socket = None if self.transport is None else self.transport.get_extra_info("socket")
+        return -1 if socket is None else int(socket.fileno())
+
+    def memory(self) -> ConnectionMemory:
+        output_bytes = self.unsent_bytes() + self._backlog_bytes["reply"] + self._backlog_bytes["shared"]
+        requests = self._requests
+        return ConnectionMemory(requests.unparsed_bytes, requests.returned_bytes, output_bytes, len(self._backlog))
+
+    def _next(self) -> Arguments | None:
+        """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""
+        if self._broken is None:
+            try:
+                return self._requests.next()
+            except ProtocolError as error:
+                self._broken = RedisError(f"ERR Protocol error: {error}")
+                self._requests.clear()
+        return None
+
+    def _update_fast_path(self, session: Session) -> None:
+        """Decides whether the next command may take the fast path. Called when no command is left."""
+        self._is_fast_path_open = (
+            not self._is_serving
+            and self._drained is None
+            and self._finisher is None
+            and not self._requests.has_input
+            and not session.is_ending
+            and session.can_read_directly
+        )
+
+    def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
+        """Replies to consecutive local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is reached.
+        Returns the first command that has no reply yet, or None."""
+        may_hit = session.can_read_directly and not self._held.parts
+        while arguments is not None and not session.is_ending:
+            if not may_hit or self._drained is not None or self._turn_commands >= COMMANDS_PER_TURN:
+                return arguments
+            read = read_of(arguments, session.database)
+            if read is None or (reply := self._hit_reply(read, session.protocol)) is None:
+                return arguments
+            self._replies.append(reply)
+            self._reply_bytes += len(reply)
+            self._turn_commands += 1
+            if self._reply_bytes > WRITTEN_BYTES_MAX:
+                self._write()
+            arguments = parsed.pop() if (parsed := self._requests.parsed) else self._next()
+        if self._broken is not None and not session.is_ending:
+            session.is_ending = True
+            self._reply(session, self._broken)
+        return None
+
+    def _begin(self, session: Session, transport: asyncio.Transport) -> None:
+        """Starts to run the received commands. Replies at once where possible."""
+        self._turn_commands = self._turn_bytes = 0
+        arguments = self._reply_local_hits(session, self._next())
+        self._write()
+        # A task parses the remaining chunks of a long command, with a pause after each.
+        if arguments is None and not self._requests.chunks:
+            self._end(session, transport)
+        else:
+            self._start(session, transport, arguments)
+
+    def _start(self, session: Session, transport: asyncio.Transport, arguments: Arguments | None) -> None:
+        """Starts a command that cannot get its reply at once, and the buffered commands after it."""
+        self._is_serving = True
+        batch, following = self._collect_batch(session, arguments)
+        if batch and following is None and not (self._drained or self._broken or self._channels.counted):
+            self._run_batch(session, transport, batch)
+        else:
+            self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
+
+    def _end(self, session: Session, transport: asyncio.Transport) -> None:
+        """Resumes reading or closes the connection, after all commands have their replies."""
+        self._is_serving = False
+        self._turn_commands = self._turn_bytes = 0
+        if self._is_lost:
+            self._close()
+            return
+        if self._next_push is not None:
+            self._push_now()
+        if self._finisher is not None:
+            session.is_ending |= self._is_eof
+            self._finisher.on_idle()
+        if self._is_eof or (session.is_ending and self._finisher is None):
+            self._close_after_output()
+        else:
+            self._update_fast_path(session)
+            self._release_commands(session)
+            self._continue_reading()
+
+    def _close(self) -> None:
+        if self._finisher is not None:
+            settle(self._finisher.done, None)
+        self._release_all()
+        self._on_close(self)
+
+    def _collect_batch(
+        self, session: Session, first: Arguments | None
+    ) -> tuple[list[ClientCommand], Arguments | None]:
+        """Collects a batch that starts with `first`. Returns `(batch, the command after the batch or None)`.
+        The batch is empty if `first` must run by itself, for example because it only reads."""
+        batch: list[ClientCommand] = []
+        if not session.can_write_directly:
+            return batch, first
+        size = 0
+        following: Arguments | None = first
+        while following and len(batch) < COMMANDS_PER_TURN:
+            command, count = COMMANDS.get(following[0].upper()), len(following)
+            if command is None or command.on_session is not None or count not in command.counts or count > WORDS_MAX:
+                break
+            if command.subcommands is not None:
+                # A batch does not validate subcommands, so this command must run by itself.
+                break
+            size += sum(map(len, following))
+            if size > BYTES_PER_TURN if batch else command.right == "reader":
+                break
+            batch.append((command, following))
+            following = self._next()
+        return batch, following
+
+    def _run_batch(self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand]) -> None:
+        """Runs the commands in a batch, without a task. Used when no other command is buffered."""
+
+        def on_answered(answered: asyncio.Future[list[Any]]) -> None:
+            rest = self._reply_all(session, batch, answered.result(), began)
+            if rest or self._backlog or self._requests.returned_bytes > FREE_BYTES:
+                self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
+            elif self._requests.has_input:
+                self._begin(session, transport)
+            else:
+                self._write()
+                self._end(session, transport)
+
+        began = perf_counter()
+        session.run(batch).add_done_callback(on_answered)
+
+    async def _serve(
+        self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand], following: Arguments | None
+    ) -> None:
+        """Runs `batch`, then `following`, and then all other buffered commands."""
+        try:
+            while not session.is_ending:
+                if self._replies:
+                    # Send the finished replies as soon as the next command has to wait.
+                    asyncio.get_running_loop().call_soon(self._write)
+                if self._channels.counted is not None:
+                    await self._channels.wait_counted([words for _, words in batch] or [following or []])
+                if batch and batch[0][0].right == "reader":
+                    # The leader has stopped at this read. There, it might have to wait behind a long script.
+                    await self._answer(session, batch.pop(0)[1])
+                elif batch:
+                    began = perf_counter()
+                    batch = self._reply_all(session, batch, await session.run(batch), began)
+                elif following is not None:
+                    await self._answer(session, following)
+                    following = None
+                if self._next_push is not None:
+                    self._push_now()
+                if self._reply_bytes > WRITTEN_BYTES_MAX:
+                    self._write()
+                if self._held.parts:
+                    await self._held.drain(HELD_BYTES_MAX)
+                if self._drained is not None:
+                    await self._wait_drained()
+                if self._turn_commands >= COMMANDS_PER_TURN or self._turn_bytes >= BYTES_PER_TURN:
+                    self._turn_commands = self._turn_bytes = 0
+                    await asyncio.sleep(0)
+                if batch:
+                    continue
+                self._release_commands(session, keeps_last=following is not None)
+                if self._record_memory() and session.queue is not None:
+                    await self._reserve(0)
+                following = self._reply_local_hits(session, self._next() if following is None else following)
+                if following is not None:
+                    batch, following = self._collect_batch(session, following)
+                elif self._requests.chunks:
+                    await asyncio.sleep(0)
+                    if self._record_memory():
+                        await self._reserve(0)
+                elif self._held.parts and not (self._is_eof or transport.is_closing()):
+                    # Keep reading, so that a further `SUBSCRIBE` does not wait for the confirmation of this one.
+                    self._continue_reading()
+                    await self._held.wait()
+                else:
+                    break
+            self._write()
+            await self._held.drain()
+        except Exception as error:
+            # Abort the connection, because later replies might no longer match their commands.
+            log.error("a connection failed", repr(type(error)), exc_info=error)
+            transport.abort()
+        finally:
+            self.task = None
+        self._end(session, transport)

@@ -1,0 +1,183 @@
+"""Decides when a Redis connection reads, and reports the connection's memory to the node's budget.
+
+A connection stops reading while a command runs, or while it waits for memory. But it *reads ahead* while the client
+does not read its replies, because many libraries send a whole pipeline before they read the first reply.
+"""
+
+import asyncio
+from typing import Any
+
+from mufakat_server.common.system.runtime import settle
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.request_limits import limits_of
+
+from ..client_state.output import Output
+from ..resp.parser import ARGUMENTS_PER_ITEM, TOO_LARGE, Requests
+from ..resp.replies import RedisError, estimated_bytes
+from ..session import Session
+from ..table import Arguments, find
+from .memory_budget import FREE_BYTES, MemoryBudget
+
+#: Maximum bytes that a connection reads ahead.
+READ_AHEAD_BYTES_MAX = 256 << 20
+#: Maximum size of a command, and of the input that is read ahead, before the client has authenticated.
+UNAUTHENTICATED_BYTES_MAX = 256 << 10
+#: Memory overhead per watched key.
+WATCHED_OVERHEAD_BYTES = 300
+
+log = SparseLog(get_logger("services.redis"))
+
+
+class Flow(Output):
+    """The flow control of `services.protocols.redis.connection.connection.RedisConnection`."""
+
+    _requests: Requests
+    _budget: MemoryBudget
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.session: Session | None = None
+        #: True while a command runs.
+        self._is_serving = False
+        #: The memory of the open transaction when the running command began. It is still in use during `EXEC`.
+        self._queued_bytes = 0
+        #: The memory that is set aside for the reply to the running command, and the wait for that memory.
+        self._reserved_bytes = 0
+        self._reservation: asyncio.Future[None] | None = None
+        #: The size of the reply to the next command, if it is known in advance.
+        self._expected_bytes = 0
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        if self._is_serving:
+            self._continue_reading()
+
+    @property
+    def delays_others(self) -> bool:
+        """True if this connection holds memory that other connections wait for."""
+        return self.session is not None and bool(self._budget.waiting) and self in self._budget.held
+
+    def progress(self) -> tuple[object, int] | None:
+        """Returns the kind of the current transfer and the bytes transferred so far. Returns None if the server is
+        not waiting for the client. Used to detect slow clients."""
+        if self.transport is None or self.session is None or self in self._budget.waiting:
+            return None
+        position = self._requests.total_bytes + self._written_bytes - self.transport.get_write_buffer_size()
+        if self.delays_others and (self._is_paused or not self._is_serving or self.session.waiter is not None):
+            return "memory", position
+        if self._is_paused or self.transport.is_closing():
+            return "replies", position
+        return ("command", position) if not self._is_serving and self._requests.has_input else None
+
+    def _is_busy(self) -> bool:
+        return self._is_serving or bool(self._backlog)
+
+    def _record_memory(self) -> bool:
+        """Updates the budget. Returns True if the connection needs the budget's permission to read more."""
+        input_bytes = self._requests.held_bytes + self._queued_bytes
+        size = input_bytes + self._reserved_bytes + self._backlog_bytes["reply"]
+        if size > FREE_BYTES or self in self._budget.held:
+            if input_bytes <= FREE_BYTES and self._reservation is None and self in self._budget.waiting:
+                self._budget.waiting.pop(self)()
+            self._budget.record(self, size)
+        return input_bytes > FREE_BYTES
+
+    def _release_commands(self, session: Session, *, keeps_last: bool = False) -> None:
+        """Stops counting the commands that the parser has returned, because they have their replies."""
+        self._requests.returned_bytes = self._requests.last_bytes if keeps_last else 0
+        self._queued_bytes = session.queued_size.memory_bytes
+        if session.watch is not None:
+            self._queued_bytes += session.watch.size + WATCHED_OVERHEAD_BYTES * len(session.watch.versions)
+
+    def _release_all(self) -> None:
+        if self.session is not None:
+            # The connection is part of a reference cycle, so its input would stay until a garbage collection.
+            self._requests.clear()
+            self._budget.waiting.pop(self, None)
+            self._budget.record(self, 0)
+
+    def _continue_reading(self) -> None:
+        """Reads more input as soon as the limits allow it."""
+        transport, needs_budget = self.transport, self._record_memory()
+        assert transport is not None and self.session is not None
+        if transport.is_closing():
+            return
+        if self._is_serving and (self._reservation or self._requests.unparsed_bytes >= _read_ahead_max(self.session)):
+            transport.pause_reading()
+        elif not needs_budget:
+            transport.resume_reading()
+        else:
+            transport.pause_reading()
+            self._budget.request(self, lambda: None if transport.is_closing() else transport.resume_reading())
+
+    async def _wait_drained(self) -> None:
+        if self._is_paused:
+            self._continue_reading()
+        if self._drained is not None:
+            await self._drained
+        self._record_memory()
+
+    async def _answer_within_budget(self, session: Session, arguments: Arguments) -> Any:
+        """Runs one command. If there is no memory for the reply to a read, waits and then reads again."""
+        if arguments is TOO_LARGE:
+            session.is_aborted = session.queue is not None
+            raise _too_large(session)
+        size, self._expected_bytes = self._expected_bytes, 0
+        if size <= FREE_BYTES:
+            reply = await session.answer(arguments)
+            if self._budget.held_bytes < self._budget.bytes_max:
+                return reply
+            command = find(arguments)
+            if not command.is_read or command.on_session or (size := estimated_bytes(reply)) <= FREE_BYTES:
+                return reply
+            del reply
+        await self._reserve(size)
+        return await session.answer(arguments)
+
+    def _check_overdraft(self, session: Session) -> None:
+        self._record_memory()
+        if self._backlog_bytes["reply"] > FREE_BYTES and self._budget.is_overdrawn_for(self):
+            advice = "raise MUFAKAT_CACHE_COMMAND_BYTES_MAX"
+            log.warning("no memory for the reply to a Redis client", address=session.call.asked_from, advice=advice)
+            session.is_ending = True
+            self.abort()
+
+    async def _reserve(self, size: int) -> None:
+        """Waits until the connection may take more memory, and sets `size` bytes aside for the next reply."""
+
+        def proceed() -> None:
+            self._reserved_bytes = size
+            self._record_memory()
+            settle(reservation, None)
+
+        reservation = self._reservation = asyncio.get_running_loop().create_future()
+        self._budget.request(self, proceed)
+        await reservation
+        self._reservation = None
+
+
+def command_limits(session: Session) -> tuple[int, int]:
+    """Returns the limits of the client's next command, in the form that `Requests` needs."""
+    if _must_authenticate(session):
+        return UNAUTHENTICATED_BYTES_MAX, 0
+    context = session.call.context
+    limits = limits_of(context)
+    # A node that is replaying its log does not know the log version yet.
+    bytes_max = context.settings.cache_command_bytes_max if GROUP in context.starting else limits.command_bytes
+    return bytes_max, ARGUMENTS_PER_ITEM * limits.items
+
+
+def _too_large(session: Session) -> RedisError:
+    """Returns the error for a command that exceeds `command_limits`."""
+    if _must_authenticate(session):
+        return RedisError("NOAUTH Authentication required.")
+    return RedisError(f"ERR {limits_of(session.call.context).exceeded('command_bytes', 'the command is too large')}")
+
+
+def _read_ahead_max(session: Session) -> int:
+    return UNAUTHENTICATED_BYTES_MAX if _must_authenticate(session) else READ_AHEAD_BYTES_MAX
+
+
+def _must_authenticate(session: Session) -> bool:
+    return session.has_tokens and session.call.token is None

@@ -1,0 +1,1 @@
+"""The data structures and algorithms behind the Redis types."""

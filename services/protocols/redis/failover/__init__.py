@@ -1,0 +1,1 @@
+"""Tells clients which nodes can serve them."""

@@ -1,0 +1,1 @@
+"""Counts and shows the commands of this node's clients."""

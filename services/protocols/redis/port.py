@@ -1,0 +1,92 @@
+"""Opens the Redis port on a node that hosts the cache. At shutdown, redirects the clients before closing the port.
+
+If the port is unavailable, the node reports a warning and keeps running, because its other protocols still work.
+"""
+
+from mufakat_server.common.system.descriptors import ConnectionQuotas
+from mufakat_server.common.system.runtime import Background
+from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.protocols.http.listeners import OpenPort, listen_to
+
+from .failover.availability import NO_PORT, QUESTION
+from .listener import RedisListener
+from .local_reads import LocalReads
+from .views import Views
+from .writes.field_sweeper import FieldSweeper
+from .writes.forwarder import Forwarder
+from .writes.receiver import Receiver
+
+logger = get_logger("services.redis.port")
+
+
+def attach(context: NodeContext) -> None:
+    """Lets this node run Redis commands. A leader needs this even if its own port is off."""
+    for part in (Views, Receiver, LocalReads, Forwarder, FieldSweeper):
+        context.parts[part] = part(context)
+
+
+class RedisPort:
+    """The Redis port of this node. It stays closed if it is disabled or the node does not host the cache."""
+
+    def __init__(self, context: NodeContext, quotas: ConnectionQuotas) -> None:
+        self._context = context
+        self._quotas = quotas
+        self._tasks = Background()
+        self._opened: tuple[RedisListener, OpenPort] | None = None
+
+    async def open(self) -> None:
+        context, settings = self._context, self._context.settings
+        if GROUP not in context.nodes:
+            return
+        context.nodes[GROUP].queries.probes[QUESTION] = lambda: NO_PORT
+        attach(context)
+        if not settings.redis_port:
+            if busy := settings.redis_port_busy:
+                context.redis_problem = (
+                    f"the Redis port of {context.node_id} is off, because port {busy} was in use when the cluster "
+                    f"started. Free that port, or choose others with `mufakat config set redis-port={busy + 10}`. "
+                    "Then run `mufakat down` and `mufakat up`"
+                )
+            return
+        listener = RedisListener(context, self._quotas.clients)
+        self._tasks.start("check Redis clients", listener.look())
+        try:
+            port = await listen_to(
+                listener,
+                settings.listen_host,
+                settings.redis_port,
+                backlog=self._quotas.backlog,
+                tls=context.encryption.clients,
+                is_plain_served=settings.tls_optional,
+            )
+        except CannotListen as error:
+            logger.warning(
+                "cannot open the Redis port",
+                problem=str(error),
+                advice=f"{advice_for(error)}; MUFAKAT_REDIS_PORT=0 disables the port",
+            )
+            context.redis_problem = (
+                f"the Redis port of {context.node_id} is off, because port {settings.redis_port} could not be opened "
+                f"({advice_for(error)}). The node tries again at its next start"
+            )
+            return
+        self._opened = listener, port
+        context.serves_redis = True
+        self._tasks.start("probe the Redis nodes", listener.sentinel.availability.start())
+
+    async def hand_over(self) -> None:
+        """Directs the clients to another node, and closes the port. The cache group must still be running."""
+        if self._opened is not None:
+            await self._opened[0].hand_over()
+        await self.close()
+
+    async def close(self) -> None:
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            listener, port = opened
+            port.close()
+            await listener.close()
+        await self._tasks.stop()

@@ -1,0 +1,1 @@
+"""Publish/subscribe, and the redirected invalidations of client-side caching."""

@@ -1,0 +1,1 @@
+"""The wire format of Redis (RESP): commands, their arguments, replies and errors."""

@@ -1,0 +1,1 @@
+"""The view of the keys on which commands run, with the changes that are not replicated yet."""

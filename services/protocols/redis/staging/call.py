@@ -1,0 +1,131 @@
+"""Adapts a Redis connection to `Call`, the request object that the cache's read and write functions expect."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, ClassVar, TypeVar
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.settings.tokens import Token
+from mufakat_server.raft.errors import Overloaded
+from mufakat_server.raft.requests.deadlines import ENDLESS
+from mufakat_server.services.base.api.access import check_role, name_refused, out_of_bounds
+from mufakat_server.services.base.api.audit import AuditEntry
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Right
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
+from mufakat_server.services.base.replicated.versions import newest, since
+from mufakat_server.services.cache import GROUP
+
+from ..resp.errors import from_api, text_of
+from ..resp.redaction import without_tokens
+
+#: The audit log records this many words of a command. A valid administrative command has no more.
+AUDITED_WORDS_MAX = 16
+#: While the node has too many pending requests, a command tries again at this interval.
+OVERLOADED_POLL_S = 0.02
+
+Result = TypeVar("Result")
+
+
+class RedisCall(Call):
+    """The `Call` that all commands of a connection share. Its access token changes when the client authenticates."""
+
+    __slots__ = ("_asked_from", "is_gone", "is_limited", "key_prefixes")
+
+    protocol: ClassVar[str] = "redis"
+    stays_connected: ClassVar[bool] = True
+
+    def __init__(self, context: NodeContext, asked_from: str) -> None:
+        super().__init__(context, GROUP)
+        self._asked_from = asked_from
+        # A Redis server has no timeout for commands, and most clients do not retry after an error.
+        self.deadline_ms = ENDLESS
+        self.is_gone = False
+        self.use_token(None)
+
+    def use_token(self, token: Token | None) -> None:
+        self.token = token
+        self.is_limited = token is not None and token.is_limited
+        #: The client may use only keys and channels with one of these prefixes, in every Redis database.
+        self.key_prefixes = tuple(map(str.encode, self.prefixes))
+
+    def check_role(self, needed: Right, arguments: list[bytes], *, is_audited: bool) -> None:
+        """Raises `RedisError` if the token's role does not permit the command."""
+        try:
+            check_role(self.token, "admin" if is_audited and self.is_limited else needed)
+        except ApiError as error:
+            if is_audited:
+                self.audit_entry(arguments, error.reason).write()
+            raise from_api(error) from None
+
+    def check_key(self, key: bytes) -> None:
+        """Raises `RedisError` if a key or channel has none of the token's prefixes."""
+        if self.token is not None and not key.startswith(self.key_prefixes):
+            raise from_api(name_refused(self.token, text_of(key)))
+
+    def check_unlimited(self, what: str) -> None:
+        """Raises `RedisError` if the token is restricted to certain key prefixes."""
+        if self.token is not None and self.is_limited:
+            raise from_api(out_of_bounds(self.token, what))
+
+    def audit_entry(self, arguments: list[bytes], result: str = "ok", database: int | None = None) -> AuditEntry:
+        name, *words = map(text_of, without_tokens(arguments[:AUDITED_WORDS_MAX], self.context.tokens))
+        request = None if database is None else {"database": database, "arguments": words}
+        return AuditEntry(self.token, self.asked_from, self.protocol, name.upper(), request, result)
+
+    @property
+    def given_key(self) -> str | None:
+        return None
+
+    @property
+    def asked_from(self) -> str | None:
+        return self._asked_from
+
+    def is_disconnected(self) -> bool:
+        return self.is_gone
+
+    async def replicate(self, command: Command, *, step: int = 0, group: str = "") -> dict[str, Any]:
+        version = self.node().machine.version
+        if newest[type(command)] > version and since(command) > version:
+            await self.wait_for_version(since(command))
+        return await self._once_admitted(partial(super().replicate, command, step=step, group=group))
+
+    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+        return self._once_admitted(partial(super().replicate_without_key, command))
+
+    async def linearizable(self, group: str = "") -> Any:
+        return await self._once_admitted(partial(super().linearizable, group))
+
+    async def _once_admitted(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+        """Waits while other clients overload the node and the log advances. Redis clients do not retry by
+        themselves. The limit of connections also limits the number of waiting commands."""
+        node = self.node()
+        since_ms = node.now_ms()
+        while True:
+            with suppress(Overloaded):
+                return await attempt()
+            if node.deadlines.is_stuck(since_ms, node.config.leader_wait_ms, node.now_ms()):
+                raise node.why_no_leader()
+            await asyncio.sleep(OVERLOADED_POLL_S)
+
+    async def wait_for_version(self, version: int) -> None:
+        """Waits, for a limited time, until the log version reaches `version`. Each version enables more commands.
+
+        A new cluster raises its log version shortly after it starts. Without waiting, a command could fail in that
+        moment, with an error that Redis clients do not retry.
+        """
+        node = self.node()
+        is_raised = asyncio.Event()
+        unsubscribe = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000 * node.core.timeouts.factor):
+                    while version > node.machine.version:
+                        is_raised.clear()
+                        await is_raised.wait()
+        finally:
+            unsubscribe()

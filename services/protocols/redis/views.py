@@ -1,0 +1,60 @@
+"""Creates the views of the keys on which Redis commands run, and owns a node's Lua interpreters."""
+
+from collections.abc import Callable
+from functools import partial
+
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.reading import Row
+from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.tables.scripts import Scripts
+
+from .notifications.key_events import announce_expired_fields
+from .scripts.lua import Interpreter
+from .staging.cached_key import CachedKey
+from .staging.changes import StagedChanges
+
+
+class Views:
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._node = context.nodes[GROUP]
+        self._interpreter = self.new_interpreter()
+        #: Local script cache, used while a group member runs a release that does not replicate scripts.
+        self.scripts = Scripts()
+        self.cached_key = CachedKey(
+            context, lambda _: None, now_ms=0, interpreter=self._interpreter, find_script=self.scripts.get,
+            is_partial=True,
+        )  # fmt: skip
+
+    def new_interpreter(self) -> Interpreter:
+        """Returns an interpreter for long runs. A paused script occupies it, so other scripts cannot share it."""
+        environment = self._context.environment
+        return Interpreter(environment.random.getrandbits(31), environment.stopwatch_s)
+
+    @property
+    def is_upgraded(self) -> bool:
+        """True if all group members support numbered commits, replicated scripts, collections and messages."""
+        return bool(self._node.machine.version >= SetSubscriptions.SINCE)
+
+    def open(
+        self, find: Callable[[str], Row | None] | None = None, now_ms: int | None = None, *, is_partial: bool = False
+    ) -> StagedChanges:
+        """Returns a new view, by default of this node's replica at the current time."""
+        store, is_upgraded = self._node.machine.inner, self.is_upgraded
+        if now_ms is None:
+            now_ms = max(self._node.cluster_time_ms(), self._node.applier.applied_time_ms)
+        find = find or partial(store.line_at, time_ms=now_ms)
+        staged = StagedChanges(
+            self._context,
+            find,
+            now_ms=now_ms,
+            interpreter=self._interpreter,
+            find_script=(store.scripts if is_upgraded else self.scripts).get,
+            is_upgraded=is_upgraded,
+            is_partial=is_partial,
+        )
+        if store.key_events:
+            staged.key_events, staged.peek = store.key_events, find
+            staged.on_fields_expired, staged.expired_fields = announce_expired_fields, {}
+        return staged

@@ -1,0 +1,270 @@
+"""Sends the Redis writes of this node's clients to the leader, and finds their replies in the log.
+
+    queued ──> sent ──its entry is applied here──> applied ──no node serves an older value──> answered
+       ^────────┘ an entry of a later term is applied here
+
+A request is sent to the leader of one term, and no other leader accepts it. Once this node has applied an entry of
+a later term, it has seen every entry that the old leader has committed. A request without a reply has then certainly
+had no effect, and is sent again. So the death of the leader causes no error, and no command runs twice.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from itertools import count
+
+from msgspec import Struct
+
+from mufakat_server.common.system.runtime import settle
+from mufakat_server.common.wire import pack_known
+from mufakat_server.raft.core.types import NO_NODE
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError, StorageFailed
+from mufakat_server.raft.node import ENDED_TOPIC
+from mufakat_server.raft.peer_messages import Beacon
+from mufakat_server.raft.requests.deadlines import ENDLESS
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED_TOPIC, Replied
+
+from ..resp.replies import NO_ARRAY
+from .link import FRAME, RECEIPT, Uplink, unpack_receipt
+from .messages import ONE_WRITER_SINCE, SECTION_BYTES, Reply, Request, Requests, unpack_replies
+from .optimistic import OptimisticWriter
+from .pending import OnDone, Pending
+from .receiver import Receiver
+
+#: While this node is connected to a majority, a sent request waits this many request timeouts for progress.
+PATIENCE = 3
+
+
+class _Applied(Struct):
+    replied: Replied
+    answers: list[tuple[Pending, Reply]]
+    keys: Sequence[str]
+
+
+class Forwarder:
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        node = self._node = context.nodes[GROUP]
+        self._receiver: Receiver = context.parts[Receiver]
+        self._optimistic = OptimisticWriter(context, self._queue)
+        self._loop = asyncio.get_running_loop()
+        self._numbers = count(1)
+        self._queued: deque[Pending] = deque()
+        self._sent: dict[int, Pending] = {}
+        self._applied: deque[_Applied] = deque()
+        self._withdrawn: list[int] = []
+        #: The term to whose leader the requests were sent, and the link to it. The leader itself needs no link.
+        self._term = 0
+        self._link: Uplink | None = None
+        #: This node has all its replies up to this log index.
+        self._seen_index = 0
+        node.queries.beacons[RECEIPT] = self._on_receipt
+        node.subscribe(REPLIED_TOPIC, self._on_replied)
+        node.subscribe(RESTORED_TOPIC, self._on_restored)
+        node.subscribe(ENDED_TOPIC, self._on_ended)
+        node.shutdown_hooks.append(self._drain)
+
+    def submit(self, request: Request, on_done: OnDone | None = None) -> Pending:
+        """Runs the commands in order. The future `answered` of the result gets their outcomes.
+
+        An outcome is a reply, a `RedisError` or an error of `Call.replicate`. If there are fewer outcomes than
+        commands, the remaining commands did not run. Only a transaction with watched keys may get no outcome.
+        """
+        request.number = next(self._numbers)
+        pending = Pending(request, self._loop.create_future(), on_done, self._node.now_ms())
+        if self._context.starting:
+            self._context.background.start("wait for the start", self._queue_once_started(pending))
+        else:
+            self._queue(pending)
+        return pending
+
+    def withdraw(self, pending: Pending) -> None:
+        """Gives the request a null reply if it has not run yet."""
+        pending.is_withdrawn = True
+        if pending.request.number in self._sent:
+            self._withdrawn.append(pending.request.number)
+            self._node.wake()
+
+    async def _queue_once_started(self, pending: Pending) -> None:
+        try:
+            await self._context.wait_started(GROUP, ENDLESS)
+        except RaftError as error:
+            pending.fail(error)
+        else:
+            self._queue(pending)
+
+    def _queue(self, pending: Pending) -> None:
+        node = self._node
+        if node.closed is not None:
+            pending.fail(node.closed)
+        elif node.is_disk_full:
+            pending.fail(StorageFailed("this node's disk is full; use another node, or free some space"))
+        elif node.machine.version < ONE_WRITER_SINCE:
+            self._optimistic.add(pending)
+        else:
+            if not self._queued:
+                node.turn_hooks[self._on_turn] = None
+                node.wake()
+            self._queued.append(pending)
+
+    def _on_turn(self, now_ms: int) -> None:
+        node, state = self._node, self._node.core.state
+        self._seen_index = node.applier.applied_index
+        if self._applied:
+            self._answer_released()
+        if self._term != state.term:
+            self._follow_term(now_ms)
+        if self._term == state.term and (self._queued or self._withdrawn):
+            self._send(state.leader, now_ms)
+        if self._link is not None:
+            self._link.flush(now_ms)
+        if self._queued or self._sent or self._applied:
+            self._expire(now_ms)
+        else:
+            del node.turn_hooks[self._on_turn]
+
+    # Sending
+
+    def _follow_term(self, now_ms: int) -> None:
+        """Queues the sent requests again, once this node has applied an entry of the current term."""
+        log, term = self._node.core.log, self._node.core.state.term
+        if self._seen_index < log.snapshot.index or log.term_at(self._seen_index) != term:
+            return
+        # The new leader completes a large commit that is decided. Its reply is still to come.
+        large = self._node.machine.inner.large
+        is_decided = large is not None and large.progress.is_decided and large.progress.node == self._node.id
+        decided = {reply.number for reply in self._own(large.replies)} if is_decided else set()
+        for number in reversed([number for number in self._sent if number not in decided]):
+            pending = self._sent.pop(number)
+            if self._node.closed is None:
+                pending.since_ms = now_ms
+                self._queued.appendleft(pending)
+            else:
+                pending.fail(self._node.closed)
+        self._term, self._link, self._withdrawn = term, None, []
+
+    def _send(self, leader: str, now_ms: int) -> None:
+        node = self._node
+        if leader == NO_NODE or (leader != node.id and not node.queries.is_connected(leader)):
+            return
+        message = Requests(self._context.boot, self._seen_index, [], self._withdrawn)
+        for pending in self._queued:
+            if pending.is_withdrawn:
+                settle(pending.answered, [NO_ARRAY])
+            else:
+                self._sent[pending.request.number] = pending
+                message.requests.append(pending.request)
+        self._queued, self._withdrawn = deque(), []
+        if leader == node.id:
+            self._receiver.accept(leader, message)
+            self._receiver.on_turn(now_ms)
+            return
+        if self._link is None:
+            self._link = Uplink(self._context.new_waiter_id(), self._term, partial(self._send_frame, leader))
+        _add_to(self._link, message)
+
+    def _send_frame(self, leader: str, frame: bytes) -> bool:
+        return self._node.send(Beacon(self._node.id, leader, FRAME, frame))
+
+    def _on_receipt(self, peer: str, body: bytes) -> None:
+        if self._link is not None and self._link.on_receipt(unpack_receipt(body), self._node.now_ms()):
+            self._node.wake()
+
+    # Replies
+
+    def _own(self, pieces: Sequence[bytes]) -> list[Reply]:
+        boot, replies = unpack_replies(pieces[0])
+        return replies if boot == self._context.boot else []
+
+    def _on_replied(self, event: tuple[str, Replied, Sequence[str]]) -> None:
+        node, replied, keys = event
+        if node == self._node.id and self._sent:
+            sent = self._sent
+            answers = [(sent.pop(reply.number), reply) for reply in self._own(replied.pieces) if reply.number in sent]
+            if answers:
+                self._applied.append(_Applied(replied, answers, keys))
+
+    def _on_restored(self, _: object) -> None:
+        kept, removed_index = self._node.machine.inner.replies.of(self._node.id)
+        for replied in kept:
+            self._on_replied((self._node.id, replied, ()))
+        if removed_index > self._seen_index:
+            self._give_up("a snapshot replaced the request's log entry")
+
+    def _answer_released(self) -> None:
+        context, released_index = self._context, self._node.core.leases.released_index
+        while self._applied and self._applied[0].replied.index <= released_index:
+            applied, served = self._applied.popleft(), context.metrics.served
+            context.parts[Coherence].grant_all(applied.keys, applied.replied.index)
+            for pending, reply in applied.answers:
+                served.cache_writes += reply.changes
+                pending.answer(context, applied.replied, reply)
+
+    # Failures
+
+    def _expire(self, now_ms: int) -> None:
+        """Fails the requests if the log or the link stands still. A request may wait for any time otherwise."""
+        node, link, timeout_ms = self._node, self._link, self._node.config.request_timeout_ms
+        while self._queued and self._is_stuck(self._queued[0].since_ms, node.config.leader_wait_ms, now_ms):
+            self._queued.popleft().fail(node.why_no_leader())
+        oldest = self._applied[0].answers[0][0] if self._applied else next(iter(self._sent.values()), None)
+        if oldest is None or now_ms - oldest.since_ms < timeout_ms:
+            return
+        timeout_ms *= PATIENCE if node.has_majority() else 1
+        if link is not None and link.unconfirmed:
+            silent_ms = node.core.timeouts.awake_ms(link.progress_ms, now_ms)
+            is_stuck = silent_ms >= timeout_ms * (node.core.timeouts.factor if node.has_majority() else 1)
+        else:
+            is_stuck = node.deadlines.is_stuck(oldest.since_ms, timeout_ms, now_ms)
+        if is_stuck:
+            self._give_up("no quorum confirmed the request in time; it may still be executed")
+
+    def _is_stuck(self, since_ms: int, timeout_ms: int, now_ms: int) -> bool:
+        """Entries may arrive although this node cannot send to the leader, so the wait has an upper limit."""
+        deadlines = self._node.deadlines
+        is_overdue = now_ms - since_ms >= max(timeout_ms, deadlines.limit_ms)
+        return is_overdue or deadlines.is_stuck(since_ms, timeout_ms, now_ms)
+
+    def _unanswered(self) -> list[Pending]:
+        return [*(pending for applied in self._applied for pending, _ in applied.answers), *self._sent.values()]
+
+    def _give_up(self, why: str) -> None:
+        for pending in self._unanswered():
+            pending.fail(OutcomeUnknown(why))
+        self._sent, self._applied, self._link, self._withdrawn = {}, deque(), None, []
+
+    async def _drain(self) -> None:
+        if waiting := [pending.answered for pending in (*self._queued, *self._unanswered())]:
+            await asyncio.wait(waiting)
+
+    def _on_ended(self, error: RaftError) -> None:
+        self._give_up("this node stopped before the outcome was known")
+        while self._queued:
+            self._queued.popleft().fail(error)
+
+
+def _add_to(link: Uplink, message: Requests) -> None:
+    """Splits a message by the size of its requests."""
+
+    def encode(requests: list[Request]) -> bytes:
+        return pack_known(Requests(message.boot, message.seen_index, requests, message.withdrawn))
+
+    small: list[Request] = []
+    total = 0
+    for request in message.requests:
+        size = request.size()
+        if size > SECTION_BYTES:
+            link.add_large(encode([section]) for section in request.sections())
+            continue
+        small.append(request)
+        total += size
+        if total > SECTION_BYTES:
+            link.add(encode(small))
+            small, total = [], 0
+    if small or message.withdrawn:
+        link.add(encode(small))

@@ -1,0 +1,138 @@
+"""Runs one slow or large request at the leader, and replicates it as a large commit.
+
+The request runs in slices (`services.protocols.redis.staging.long_runs`) on the leader's replica. It reserves each
+key at its first use, so it never has to run again because of another client. Commands on other keys pass it.
+"""
+
+import asyncio
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any
+
+from mufakat_server.common.system.runtime import settle
+from mufakat_server.raft.core.errors import ProposalRefused
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.commands import BeginLarge, DecideLarge, StagePart
+from mufakat_server.services.cache.replicated.uploads import in_pieces
+
+from ..resp.glob_patterns import check_pattern
+from ..scripts.lua import Interpreter
+from ..staging.change import Listing
+from ..staging.long_runs import Abandoned, LongRun
+from ..views import Views
+from .batch import Batch, Job
+from .effects import parts_of
+from .reservations import LISTINGS_MAX, Reservations
+from .unapplied import Origin
+
+#: A larger part has one large value or element, and is replicated in pieces.
+PART_BYTES_MAX = 2 << 20
+
+
+class Phase(Enum):
+    RUNNING = auto()
+    STAGING = auto()
+    #: The decision is in the log, at `last_index`.
+    DECIDING = auto()
+
+
+class LongWrite:
+    """The writer calls `on_turn` in each turn, and `cancel` if the write fails or this node stops leading."""
+
+    def __init__(self, context: NodeContext, reservations: Reservations, origin: Origin, job: Job) -> None:
+        self._context = context
+        self._node = context.nodes[GROUP]
+        self._term = self._node.core.state.term
+        self._reservations = reservations
+        self.origin, self.job = origin, job
+        self.phase = Phase.RUNNING
+        #: The log index of the latest entry of this write. Earlier ones are applied.
+        self.last_index = 0
+        #: The result of the entry that has failed.
+        self.failure: dict[str, Any] | None = None
+        self._run = LongRun()
+        self._turn: asyncio.Future[None] | None = None
+
+    def start(self, interpreter: Interpreter, on_bug: Callable[[Exception], None]) -> None:
+        async def run() -> None:
+            try:
+                await self._run.run(lambda: self._write(interpreter))
+            except Abandoned:
+                pass
+            except Exception as error:
+                on_bug(error)
+
+        self._reservations.changed_at = {}
+        self._context.background.start("run a long Redis command", run())
+
+    def cancel(self) -> None:
+        self._run.abandon()
+        self.on_turn()
+
+    def on_turn(self) -> None:
+        if self._turn is not None:
+            settle(self._turn, None)
+
+    def _write(self, interpreter: Interpreter) -> None:
+        self._append(encode_command(BeginLarge(self.origin.node)))
+        time_ms, wall_ms = self._node.core.log.last_time_ms, self._context.environment.wall_ms()
+        self._wait_applied(self.last_index)
+        staged = self._context.parts[Views].open(now_ms=time_ms)
+        staged.long_run, staged.interpreter, staged.wall_ms = self._run, interpreter, wall_ms
+        staged.on_use, staged.on_listing = self._reserve, self._reserve_listing
+        batch = Batch(staged)
+        batch.add(self.job)
+        self.phase, parts = Phase.STAGING, 0
+        for part in parts_of(batch, self.origin.boot):
+            self._append_part(part)
+            parts += 1
+        self._append(encode_command(DecideLarge(parts, staged.purpose, self.origin.seen_index)))
+        self.phase, self._reservations.decided = Phase.DECIDING, staged.changes
+
+    def _reserve(self, name: str) -> None:
+        reservations = self._reservations
+        reservations.names[name] = None
+        if reservations.changed_at and name in reservations.changed_at:
+            self._wait_applied(min(reservations.changed_at[name], self._node.core.log.last_index))
+        for tag in reservations.tag_names(name):
+            self._reserve(tag)
+
+    def _reserve_listing(self, listing: Listing) -> None:
+        # The writes of other clients are matched against this pattern, which must not fail them.
+        check_pattern(listing.pattern)
+        listings = self._reservations.listings
+        if listing not in listings and len(listings) <= LISTINGS_MAX:
+            listings.add(listing)
+            self._wait_applied(self._node.core.log.last_index)
+
+    def _append_part(self, part: StagePart) -> None:
+        data = encode_command(part)
+        if len(data) <= PART_BYTES_MAX:
+            self._append(data)
+            return
+        for piece in in_pieces(f"part {self.last_index}", part):
+            self._append(encode_command(piece))
+
+    def _append(self, data: bytes) -> None:
+        """Appends an entry once the previous one is applied, so other commands wait behind one part at most."""
+        self._wait_applied(self.last_index)
+        core = self._node.core
+        while core.state.term == self._term:
+            try:
+                self.last_index = append_encoded(self._node, data, BeginLarge.SINCE, self.origin.node)
+            except ProposalRefused:
+                self._wait_turn()
+            else:
+                self._node.wake()
+                return
+        raise Abandoned
+
+    def _wait_applied(self, index: int) -> None:
+        while self._node.applier.applied_index < index or self.failure is not None:
+            self._wait_turn()
+
+    def _wait_turn(self) -> None:
+        self._turn = asyncio.get_running_loop().create_future()
+        self._run.pause(self._turn)

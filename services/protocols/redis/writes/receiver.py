@@ -1,0 +1,120 @@
+"""Receives the Redis requests of all nodes while this node leads, and passes them to the writer of the term.
+
+Every member of the cache group has a receiver, even if its own Redis port is off.
+"""
+
+from typing import Any
+
+from mufakat_server.common.wire import pack_known
+from mufakat_server.raft.driver import OPENING_TOPIC
+from mufakat_server.raft.peer_messages import Beacon
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.committing import FAILED_TOPIC
+
+from .link import FRAME, RECEIPT, Downlink, unpack_frame
+from .messages import Following, Request, Requests, unpack_requests
+from .writer import Writer
+
+#: A link is closed if it has stopped within a large request for this long. Its node has probably died.
+INCOMPLETE_MS_MAX = 60_000
+
+
+class _Link(Downlink):
+    #: The large request whose sections are arriving.
+    incomplete: Request | None = None
+    heard_ms = 0
+
+
+class Receiver:
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        node = self._node = context.nodes[GROUP]
+        #: The term of the attributes below.
+        self._term = 0
+        self._writer: Writer | None = None
+        self._arrived: list[tuple[str, Requests]] = []
+        #: None stands for a closed link. It stays for the whole term, so that no late frame is accepted twice.
+        self._links: dict[str, _Link | None] = {}
+        #: The links that are owed a receipt, with their nodes.
+        self._owed: dict[_Link, str] = {}
+        node.queries.beacons[FRAME] = self._on_frame
+        node.subscribe(OPENING_TOPIC, self._on_opening)
+        node.subscribe(FAILED_TOPIC, self._on_failed)
+        node.pulse.listeners.append(self._close_stalled)
+        self._on_opening(None)
+
+    def accept(self, node: str, message: Requests) -> None:
+        """Takes requests for the current term. Call this only at the leader."""
+        self._leads()
+        self._arrived.append((node, message))
+        self._node.turn_hooks[self.on_turn] = None
+
+    def _leads(self) -> bool:
+        """Returns whether this node leads. Drops the state of an earlier term."""
+        term = self._node.core.state.term if self._node.leads else 0
+        if term != self._term:
+            if self._writer is not None:
+                self._writer.close(self._node.core.now_ms)
+            self._term, self._writer, self._arrived, self._links, self._owed = term, None, [], {}, {}
+        return bool(term)
+
+    def _on_opening(self, _: object) -> None:
+        # The keys of an earlier leader's large commit must be reserved before the first command.
+        if self._node.machine.inner.large is not None:
+            self._node.turn_hooks[self.on_turn] = None
+            self.on_turn(self._node.core.now_ms)
+
+    def on_turn(self, now_ms: int) -> None:
+        node = self._node
+        if not self._leads():
+            node.turn_hooks.pop(self.on_turn, None)
+            return
+        while self._owed:
+            link, peer = self._owed.popitem()
+            node.send(Beacon(node.id, peer, RECEIPT, pack_known(link.receipt)))
+            link.receipt.has_gap = False
+        if self._writer is None:
+            if node.applier.applied_index < node.core.term_start_index:
+                return
+            self._writer = Writer(self._context)
+        arrived, self._arrived = self._arrived, []
+        for peer, message in arrived:
+            self._writer.accept(peer, message)
+        if not self._writer.on_turn(now_ms):
+            node.turn_hooks.pop(self.on_turn, None)
+
+    def _on_failed(self, failure: tuple[int, dict[str, Any]]) -> None:
+        if self._writer is not None and self._node.leads and self._term == self._node.core.state.term:
+            self._writer.on_failed(*failure)
+
+    def _on_frame(self, peer: str, body: bytes) -> None:
+        frame = unpack_frame(body)
+        if not self._leads() or frame.term != self._term:
+            return
+        if frame.link not in self._links:
+            self._links[frame.link] = _Link(frame.link)
+        link = self._links[frame.link]
+        if link is None:
+            return
+        link.heard_ms, self._owed[link] = self._node.core.now_ms, peer
+        self._node.turn_hooks[self.on_turn] = None
+        self._node.wake()
+        if (data := link.receive(frame)) is None:
+            return
+        message: Requests = unpack_requests(data)
+        requests = message.requests
+        if requests and link.incomplete is not None and requests[0].number == link.incomplete.number:
+            link.incomplete.extend(requests[0])
+            requests[0], link.incomplete = link.incomplete, None
+        if requests and requests[0].following is not Following.NOTHING:
+            link.incomplete = requests[0]
+        else:
+            self._arrived.append((peer, message))
+
+    def _close_stalled(self) -> None:
+        if self._term and self._leads():
+            since_ms = self._node.core.now_ms - INCOMPLETE_MS_MAX
+            for name, link in self._links.items():
+                if link is not None and (link.parts or link.incomplete) and link.heard_ms < since_ms:
+                    self._links[name] = None

@@ -1,0 +1,208 @@
+"""Maps SQS queue attributes to the settings and labels (key-value metadata) of a Mufakat queue.
+
+An attribute that the queue itself enforces, such as VisibilityTimeout, becomes a setting, so it also applies to
+non-SQS clients. Other attributes are stored as labels such as `sqs/DelaySeconds`, which only the SQS code reads.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.replicated.state import Queue
+
+from .addresses import arn_of
+from .errors import SHOWN_MAX, SqsError
+from .labels import LABEL_PREFIX, label_of
+from .redrive import check_allow_policy, policy_of, redrive_settings
+
+CREATED, MODIFIED = "CreatedTimestamp", "LastModifiedTimestamp"
+
+#: Numeric attributes: minimum, maximum and default.
+NUMBERS = {
+    "DelaySeconds": (0, 900, 0),
+    "MaximumMessageSize": (1_024, 1_048_576, 1_048_576),
+    "MessageRetentionPeriod": (60, 1_209_600, 345_600),
+    "ReceiveMessageWaitTimeSeconds": (0, 20, 0),
+    "VisibilityTimeout": (0, 43_200, 30),
+    "KmsDataKeyReusePeriodSeconds": (60, 86_400, 300),
+}
+CHOICES = {
+    "ContentBasedDeduplication": ("false", "true"),
+    "SqsManagedSseEnabled": ("false", "true"),
+    "DeduplicationScope": ("queue", "messageGroup"),
+    "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
+}
+#: `Policy` and `KmsMasterKeyId` have no effect. Auth tokens control access, and messages are stored unencrypted.
+TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
+#: Size limit of an attribute's value. Most values are stored as labels, and labels make every Raft snapshot larger.
+TEXT_BYTES_MAX = 8_192
+#: Attributes that only FIFO queues have.
+FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
+READ_ONLY: dict[str, Callable[[Queue], object]] = {
+    "ApproximateNumberOfMessages": lambda queue: queue.ready,
+    "ApproximateNumberOfMessagesNotVisible": lambda queue: len(queue.in_flight),
+    "ApproximateNumberOfMessagesDelayed": lambda queue: len(queue.delayed),
+    "QueueArn": lambda queue: arn_of(queue.name),
+    CREATED: lambda queue: label_of(queue, CREATED) or 0,
+    MODIFIED: lambda queue: label_of(queue, MODIFIED) or 0,
+}
+WRITABLE = frozenset((*NUMBERS, *CHOICES, *TEXTS, "RedrivePolicy", "FifoQueue"))
+_BOOLEANS = ("FifoQueue", "ContentBasedDeduplication", "SqsManagedSseEnabled")
+
+
+def number_of(queue: Queue, name: str) -> int:
+    """Returns a numeric attribute that is stored as a label, or its default."""
+    text = label_of(queue, name)
+    return NUMBERS[name][2] if text is None else int(text)
+
+
+def attributes_of(queue: Queue) -> dict[str, str]:
+    settings = queue.settings
+    has_key = label_of(queue, "KmsMasterKeyId") is not None
+    found = {name: str(number_of(queue, name)) for name in NUMBERS if has_key or not name.startswith("Kms")}
+    found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
+    # A queue that was not created through SQS may have no TTL. Report the maximum in that case.
+    longest_s = NUMBERS["MessageRetentionPeriod"][1]
+    found["MessageRetentionPeriod"] = str(settings.message_ttl_ms // 1_000 or longest_s)
+    if settings.dead_letter_queue:
+        to = arn_of(settings.dead_letter_queue)
+        found["RedrivePolicy"] = json.dumps({"deadLetterTargetArn": to, "maxReceiveCount": settings.max_deliveries})
+    found["SqsManagedSseEnabled"] = "false"
+    if queue.name.endswith(FIFO):
+        found |= {name: CHOICES[name][0] for name in FIFO_ONLY} | {"FifoQueue": "true"}
+    kept = {name.removeprefix(LABEL_PREFIX): text for name, text in settings.labels if name.startswith(LABEL_PREFIX)}
+    return found | kept | {name: str(getter(queue)) for name, getter in READ_ONLY.items()}
+
+
+def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
+    """Returns the attributes that `names` selects. Raises `SqsError` for an unknown name."""
+    for name in names:
+        if name not in WRITABLE and name not in READ_ONLY and name != "All":
+            raise _unknown(name)
+    wanted = set(names)
+    return {name: text for name, text in attributes.items() if name in wanted or "All" in wanted}
+
+
+def read_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
+    """Returns the attributes of a request, with booleans in lower case. Checks only their names and sizes."""
+    for name, text in attributes.items():
+        if name not in WRITABLE:
+            raise _unknown(name)
+        if len(text.encode()) > TEXT_BYTES_MAX:
+            raise _wrong_value(name, f"The value must not be longer than {TEXT_BYTES_MAX} bytes.")
+    # Amazon's own Python examples send `str(True)`.
+    return {name: text.lower() if name in _BOOLEANS else text for name, text in attributes.items()}
+
+
+def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
+    """Returns the command that sets `attributes` (a result of `read_attributes`) on an existing queue. An empty value
+    removes a policy attribute, such as `RedrivePolicy`. Raises `SqsError` for an invalid value."""
+    changes: dict[str, Any] = {}
+    labels: dict[str, str | None] = {MODIFIED: str(now_s)}
+    for attribute, text in attributes.items():
+        if attribute == "FifoQueue":
+            # Some tools send this with every update. It is only checked: the name's `.fifo` suffix decides the type.
+            _check_queue_type(name, text)
+        elif attribute == "RedrivePolicy":
+            changes |= redrive_settings(name, text, queues)
+        elif attribute == "VisibilityTimeout":
+            # SQS allows 0 (redeliver immediately). Store it as 1 ms, because the queue needs a positive timeout.
+            changes["visibility_ms"] = _number(attribute, text) * 1_000 or 1
+        elif attribute == "MessageRetentionPeriod":
+            changes["message_ttl_ms"] = _number(attribute, text) * 1_000
+        elif attribute in NUMBERS:
+            labels[attribute] = str(_number(attribute, text))
+        elif attribute in CHOICES:
+            labels[attribute] = _choice(name, attribute, text)
+        else:
+            labels[attribute] = _text(attribute, text)
+    _check_throughput_limit(attributes, queues.get(name))
+    labels |= _other_encryption(attributes)
+    marked = tuple((LABEL_PREFIX + label, text) for label, text in labels.items())
+    return Configure(name, **changes, labels=marked, begins=False)
+
+
+def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue],
+              now_s: int) -> Configure:  # fmt: skip
+    """Returns the command that creates a queue, with SQS's defaults. Raises `SqsError` for an invalid attribute.
+
+    Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.
+    """
+    usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
+    command = configure_of(name, usual | dict(attributes), queues, now_s)
+    labels = (*(command.labels or ()), (LABEL_PREFIX + CREATED, str(now_s)), *tags.items())
+    deliveries = 0 if command.max_deliveries is None else command.max_deliveries
+    return replace(command, labels=labels, max_deliveries=deliveries, begins=True)
+
+
+def _number(attribute: str, text: str) -> int:
+    lowest, highest, _ = NUMBERS[attribute]
+    if not (text.isascii() and text.isdigit() and len(text) < 12 and lowest <= int(text) <= highest):
+        raise _wrong_value(attribute)
+    return int(text)
+
+
+def _choice(name: str, attribute: str, text: str) -> str:
+    if attribute in FIFO_ONLY and not name.endswith(FIFO):
+        if attribute == "ContentBasedDeduplication":
+            raise _unknown(attribute)
+        raise SqsError("InvalidAttributeName", f"You can specify the {attribute} only when FifoQueue is set to true.")
+    if text not in CHOICES[attribute]:
+        raise _wrong_value(attribute)
+    return text
+
+
+def _text(attribute: str, text: str) -> str | None:
+    """Validates a text attribute. Returns the value to store, or None if `text` is empty, which removes it."""
+    if text and attribute == "Policy" and policy_of(text) is None:
+        raise _wrong_value(attribute)
+    if text and attribute == "RedriveAllowPolicy":
+        check_allow_policy(text)
+    return text or None
+
+
+def _check_queue_type(name: str, text: str) -> None:
+    if text not in ("false", "true"):
+        raise _wrong_value("FifoQueue")
+    if text == "true" and not name.endswith(FIFO):
+        raise _unknown("FifoQueue")
+    if text == "false" and name.endswith(FIFO):
+        raise _wrong_value("FifoQueue", "Modifying queue type is not supported.")
+
+
+def _check_throughput_limit(attributes: Mapping[str, str], queue: Queue | None) -> None:
+    """Checks that `FifoThroughputLimit` is compatible with `DeduplicationScope`, if the request sets either."""
+    pair = ("FifoThroughputLimit", "DeduplicationScope")
+    if not any(each in attributes for each in pair):
+        return
+    limit, scope = (attributes.get(each) or (None if queue is None else label_of(queue, each)) for each in pair)
+    if limit == "perMessageGroupId" and scope != "messageGroup":
+        reason = "To set FifoThroughputLimit to perMessageGroupId, the DeduplicationScope must be messageGroup."
+        raise _wrong_value("FifoThroughputLimit", reason)
+
+
+def _other_encryption(attributes: Mapping[str, str]) -> dict[str, None]:
+    """Returns the label to remove, if any: enabling KMS encryption disables SQS encryption, and vice versa."""
+    has_key, is_managed = bool(attributes.get("KmsMasterKeyId")), attributes.get("SqsManagedSseEnabled") == "true"
+    if has_key and is_managed:
+        raise SqsError(
+            "InvalidAttributeName",
+            "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS "
+            "SSE.",
+        )
+    if is_managed:
+        return {"KmsMasterKeyId": None}
+    return {"SqsManagedSseEnabled": None} if has_key else {}
+
+
+def _unknown(attribute: str) -> SqsError:
+    return SqsError("InvalidAttributeName", f"Unknown Attribute {attribute[:SHOWN_MAX]}.")
+
+
+def _wrong_value(attribute: str, reason: str = "") -> SqsError:
+    message = f"Invalid value for the parameter {attribute}."
+    return SqsError("InvalidAttributeValue", f"{message} Reason: {reason}" if reason else message)

@@ -1,0 +1,144 @@
+"""Removes expired messages, excess dead letters, expired deduplication ids, and idle queues.
+
+Items are kept in order of age, so only the oldest is checked. No search is needed, and a changed setting applies
+immediately to any number of existing messages.
+
+- A ready message without its own TTL is dropped when it is older than the queue's TTL and reaches the head of the
+  queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
+  delay ends, and a message in flight when it is requeued.
+- Dead letters are sorted by the time of their failure. The oldest are dropped when they expire, or when they
+  exceed the count or size limit of their queue, or the size limit for all queues together.
+
+Each queue has a *due time*, the time of its next cleanup. After each log entry, that time is recomputed for the
+queues that the entry changed.
+"""
+
+from collections.abc import Iterator
+
+from .life_cycle import QueueStore
+from .limits import FORGET_EVERY_MS, IDLE_MS
+from .messages import Message
+from .state import Queue, QueueSettings
+
+#: A due time that is always in the past, so the cleanup runs immediately. (0 means never.)
+AT_ONCE_MS = 1
+
+
+def advance(store: QueueStore, count_max: int) -> int:
+    """Cleans up the queues that are due. Drops at most twice `count_max` items and returns their number."""
+    dropped = 0
+    while dropped < count_max and (name := store.queue_calendar.pop_due(store.time_ms)) is not None:
+        queue = store.queues[name]
+        store.set_due(queue, 0)
+        store.changed_queues[queue] = None
+        dropped += _drop_dead(store, queue, count_max - dropped) + _drop_old(store, queue, count_max - dropped)
+        dropped += _forget_ids(store, queue, count_max - dropped)
+    return dropped
+
+
+def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
+    """Drops dead letters while those of all queues together exceed `bytes_max`. Returns the number dropped.
+
+    Drops at most `count_max`, oldest first, from the queue whose dead letters take the most bytes.
+    """
+    dropped = 0
+    if store.dead_bytes > bytes_max and count_max > 0:
+        queue = max(store.queues.values(), key=lambda each: each.dead_bytes)
+        while queue.dead and store.dead_bytes > bytes_max and dropped < count_max:
+            store.drop(queue, *store.first_failed(queue))
+            queue.counters.dead_dropped += 1
+            dropped += 1
+    return dropped
+
+
+def forget_idle(store: QueueStore, count_max: int | None) -> None:
+    """Deletes up to `count_max` queues that have default settings and were empty for `IDLE_MS`. Keeps a queue that
+    is the `dead_letter_queue` of another queue."""
+    plain = QueueSettings()
+    before_ms = store.time_ms - IDLE_MS
+    named = {queue.settings.dead_letter_queue for queue in store.queues.values()}
+    idle = [
+        queue
+        for queue in store.queues.values()
+        if not queue.bytes
+        and queue.empty_since_ms <= before_ms
+        and queue.settings == plain
+        and queue.name not in named
+    ]
+    for queue in idle[:count_max]:
+        store.forget(queue)
+    store.has_more_idle = count_max is not None and len(idle) > count_max
+    if not store.has_more_idle:
+        store.forget_at_ms = (store.time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
+
+
+def update_due_times(store: QueueStore) -> None:
+    for queue in store.changed_queues:
+        due_ms = min(_times_due(store, queue), default=0)
+        if due_ms != queue.due_ms:
+            store.set_due(queue, due_ms)
+    store.changed_queues.clear()
+
+
+def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:
+    if queue.dead:
+        if _has_too_many_dead(queue):
+            yield AT_ONCE_MS
+        if queue.settings.dead_ttl_ms:
+            yield queue.expires_ms(store.first_failed(queue)[1])
+    for _, message in _heads(store, queue):
+        if not message.expires_ms:
+            yield queue.expires_ms(message)
+    if queue.dedup is not None and (oldest_ms := queue.dedup.window.oldest_ms()) is not None:
+        yield oldest_ms + queue.settings.dedup_window_ms
+
+
+def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
+    if queue.settings.message_ttl_ms and queue.ready:
+        for lane in queue.lanes:
+            for message_id in lane.heads(store.messages.__contains__):
+                yield message_id, store.messages[message_id]
+
+
+def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
+    dropped = 0
+    while queue.dead and dropped < count_max:
+        message_id, message = store.first_failed(queue)
+        if store.is_expired(queue, message):
+            queue.counters.expired += 1
+        elif _has_too_many_dead(queue):
+            queue.counters.dead_dropped += 1
+        else:
+            break
+        store.drop(queue, message_id, message)
+        dropped += 1
+    return dropped
+
+
+def _drop_old(store: QueueStore, queue: Queue, count_max: int) -> int:
+    dropped = 0
+    while dropped < count_max and (old := next(_too_old(store, queue), None)) is not None:
+        store.remove(queue, *old)
+        queue.counters.expired += 1
+        dropped += 1
+    return dropped
+
+
+def _forget_ids(store: QueueStore, queue: Queue, count_max: int) -> int:
+    if queue.dedup is None:
+        return 0
+    window = queue.dedup.window
+    store.dedup_bytes -= window.bytes
+    forgotten = window.remove_until(store.time_ms - queue.settings.dedup_window_ms, count_max)
+    store.dedup_bytes += window.bytes
+    return forgotten
+
+
+def _too_old(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
+    for message_id, message in _heads(store, queue):
+        if store.is_expired(queue, message):
+            yield message_id, message
+
+
+def _has_too_many_dead(queue: Queue) -> bool:
+    return len(queue.dead) > queue.settings.max_dead or queue.dead_bytes > queue.settings.max_dead_bytes

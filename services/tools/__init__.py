@@ -1,0 +1,1 @@
+"""The work of the `mufakat` commands that run outside a node."""

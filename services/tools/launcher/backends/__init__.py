@@ -1,0 +1,1 @@
+"""Runs the nodes as local processes or as containers."""

@@ -1,0 +1,310 @@
+"""Implements local mode, which runs each node as a detached process on this host.
+
+There is no supervisor, so a killed node is not restarted. A node's process locks the file PROCESS in its data
+directory and writes its pid there (`services.server.process_file`). Commands use that lock to find the node, even if
+the command that started it crashed. The "home" is the folder with the cluster's description and data.
+"""
+
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from pathlib import Path
+
+from mufakat_server.common.settings.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
+from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX
+from mufakat_server.common.system.start_mark import start_mark
+from mufakat_server.raft.storage.errors import DataDirectoryInUse
+from mufakat_server.services.compat import pid_files
+from mufakat_server.services.server.last_run import SIGNAL_CODE_BASE, Run, save_run
+from mufakat_server.services.server.process_file import ProcessFile, probe_any_release, reserve, runs_version0
+
+from ..errors import ClusterError, Conflict, format_os_error
+from ..home import Cluster, Home
+from ..logs.exits import SEARCHED_LINES, Exit, process_exit
+from ..logs.tail import LogTail
+from ..printing import echo
+from ..processes import Process, end_all, holder, kill_all, spawn
+from ..redis_ports import REDIS_VARIABLE, redis_environ, redis_port
+from ..settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
+from ..topology import TOPOLOGIES, Node
+from .backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
+from .stop_script import keep_stop_script
+from .wiping import holds_anything, wipe_nodes
+
+#: The nodes of a local cluster listen only on this address.
+LOCAL_HOST = "127.0.0.1"
+
+#: The command that starts a node. `-P` prevents imports from the working directory.
+SERVE_COMMAND = (sys.executable, "-P", "-m", "mufakat_server.services.cli", "serve")
+
+
+class LocalBackend(Backend):
+    """Runs the nodes of one cluster as processes, with all their files in the home folder."""
+
+    mode = "local"
+    host = LOCAL_HOST
+
+    def __init__(
+        self,
+        home: Home,
+        cluster: Cluster,
+        *,
+        environ: Mapping[str, str] = os.environ,
+        command: Sequence[str] = SERVE_COMMAND,
+    ) -> None:
+        super().__init__(home, cluster, environ)
+        self._command = tuple(command)
+
+    def _folder(self, node: Node) -> Path:
+        return self._home.node_folder(self.topology, node)
+
+    def data_dir(self, node: Node) -> Path:
+        return Path(node.data_dir) if node.data_dir else self._folder(node) / "data"
+
+    def log_path(self, node: Node) -> Path:
+        """Returns the node's log file, which also receives its stdout and stderr."""
+        return self._folder(node) / "node.log"
+
+    def prepare(self) -> None:
+        processes = self.processes()
+        missing = [node for node in self.topology.nodes if not processes[node.id].is_running]
+        peer_port = self.topology.peer_port
+        wanted = [(port, node) for node in missing for port in (node.client_port, peer_port(node))]
+        check_ports(LOCAL_HOST, wanted, self.moving_advice)
+
+    def node_environ(self, node: Node) -> dict[str, str]:
+        """Returns the environment of a node's process.
+
+        The cluster's settings replace all MUFAKAT_ variables of the caller (`services.tools.launcher.settings`).
+        """
+        companions, peer_offset = self.topology.companions(node), self.topology.peer_port_offset
+        inherited = {name: text for name, text in self._environ.items() if not name.startswith(VARIABLE_PREFIX)}
+        return {
+            **inherited,
+            **self.cluster.settings,
+            ID_VARIABLE: self.cluster.id,
+            SECRET_VARIABLE: self._home.cluster_secret(self._environ),
+            "MUFAKAT_NODE_ID": node.id,
+            "MUFAKAT_GROUPS": ",".join(node.groups),
+            "MUFAKAT_CLUSTER": _addresses(companions),
+            "MUFAKAT_SITE": self.topology.site(lambda other: f"{LOCAL_HOST}:{other.client_port}"),
+            "MUFAKAT_SITE_NODES": _addresses(each for each in self.topology.nodes if each not in companions),
+            "MUFAKAT_DATA_DIR": str(self.data_dir(node)),
+            "MUFAKAT_LOG_FILE": str(self.log_path(node)),
+            REDIS_VARIABLE: str(redis_port(self.cluster, node)),
+            **redis_environ(self.cluster, node, LOCAL_HOST),
+            **({"MUFAKAT_JOIN": "true"} if self._joins(node) else {}),
+            # Pass the offset only if it is not the default, because older releases do not know this setting.
+            **({PEER_OFFSET_VARIABLE: str(peer_offset)} if peer_offset != PEER_PORT_OFFSET else {}),
+        }
+
+    def _joins(self, node: Node) -> bool:
+        """Returns True if the node must join its groups instead of bootstrapping them.
+
+        A node joins if it was added later, or if its disk is empty while its peers have data. Without the second
+        rule, two of three nodes could lose their disks and bootstrap an empty group, ignoring the third node's data.
+        """
+        if node.id in self.topology.added:
+            return True
+        others = [other for other in self.topology.nodes if other.groups == node.groups and other != node]
+        return any(
+            not self._has_log(node, group) and any(self._has_log(other, group) for other in others)
+            for group in node.groups
+        )
+
+    def _has_log(self, node: Node, group: str) -> bool:
+        return any((self.data_dir(node) / group).glob("*.wal"))
+
+    def start_all(self) -> None:
+        processes = self.processes()
+        for node in self.topology.nodes:
+            if not processes[node.id].is_running:
+                self.start(node)
+
+    def start(self, node: Node) -> None:
+        folder = self._folder(node)
+        try:
+            folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+            # Lock the data directory now. The node inherits the lock, and keeps it even if this command is killed.
+            lock = _reserved(self.data_dir(node))
+        except DataDirectoryInUse as error:
+            raise Conflict(
+                f"{node.id} is already running: {self.data_dir(node)} is locked by its process or by another command."
+            ) from error
+        except OSError as error:
+            raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
+        try:
+            keep_stop_script(self._home)
+            environ = self.node_environ(node)
+            spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
+        except OSError as error:
+            raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
+        finally:
+            lock.close()
+
+    def processes(self) -> dict[str, NodeProcess]:
+        return {node.id: self.process_of(node) for node in self.topology.nodes}
+
+    def process_of(self, node: Node) -> NodeProcess:
+        if node not in self.topology.nodes and not node.data_dir:
+            return NodeProcess(None, "elsewhere")
+        try:
+            seen = probe_any_release(self.data_dir(node))
+        except OSError as error:
+            return NodeProcess(None, "unknown", format_os_error(error))
+        if seen.is_held:
+            # Report the pid only if that process still runs, because the PROCESS file may be stale.
+            is_current = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
+            return NodeProcess(seen.record.pid if seen.record and is_current else None, "running")
+        return NodeProcess(None, "dead" if seen.is_left_behind else "stopped")
+
+    def exit_of(self, node: Node) -> Exit | None:
+        log: list[str] = []
+        with contextlib.suppress(OSError):
+            # A node that was started by hand has its log elsewhere.
+            log = [] if node.data_dir else self.log_tail(node, SEARCHED_LINES)
+        return process_exit(self.data_dir(node), probe_any_release(self.data_dir(node)), log)
+
+    def dismiss(self, node: Node) -> None:
+        self.stop(node)
+
+    def member_address(self, node: Node) -> str:
+        return f"{LOCAL_HOST}:{node.client_port}"
+
+    def is_own(self, node: Node, data_dir: str) -> bool:
+        # A node started from a copy of the home has our cluster id and ports. Only `data_dir` tells it from ours.
+        is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
+        return is_here or not self.reports_cluster_id(node)
+
+    def reports_cluster_id(self, node: Node) -> bool:
+        return not runs_version0(self.data_dir(node))
+
+    def stop(self, *nodes: Node) -> set[str]:
+        processes = {node.id: process for node in nodes if (process := self._holder(node)) is not None}
+        killed = _end(processes)
+        for node in nodes:
+            self._note_stopped(node)
+        return killed
+
+    def kill(self, node: Node) -> None:
+        process = self._holder(node)
+        if process is not None:
+            # Do not record a clean stop, so that `status` shows the node as dead instead of stopped.
+            kill_all([process])
+            _note_killed(process, "the command `kill` or `kill-leader` sent SIGKILL")
+
+    def end_all(self) -> None:
+        # Stop the nodes concurrently. Stopping them one by one would cause needless elections.
+        found, problems = self._running()
+        for name in sorted(_end(found)):
+            echo(f"{name} did not stop within {STOP_GRACE_SECONDS:.0f} s and was killed.")
+        for node in self.topology.nodes:
+            self._note_stopped(node)
+        if problems:
+            raise ClusterError(f"Some nodes could not be checked; all others are stopped: {' '.join(problems)}")
+
+    def is_running(self) -> bool:
+        found, problems = self._running()
+        return bool(found or problems)
+
+    def end_leftovers(self) -> list[str]:
+        names = sorted(self._running()[0])
+        if names:
+            self.end_all()
+        return names
+
+    def _running(self) -> tuple[dict[str, Process], list[str]]:
+        """Returns the running processes by node name, and an error text for each unreadable data directory.
+
+        The home may also hold nodes of another topology (cluster layout). They have names like `combined/node1`.
+        """
+        found, problems = {}, []
+        for folder, name in self._data_dirs().items():
+            try:
+                process = holder(folder)
+            except TimeoutError:
+                raise
+            except OSError as error:
+                problems.append(format_os_error(error))
+                continue
+            if process is not None:
+                found[name] = process
+        return found, problems
+
+    def _data_dirs(self) -> dict[Path, str]:
+        """Maps data directories to node names. Covers the folders found in the home, and each current node."""
+        others = {
+            folder: f"{folder.parent.parent.name}/{folder.parent.name}" for folder in self._home.data_folders()
+        }
+        return others | {self.data_dir(node): node.id for node in self.topology.nodes}
+
+    def wipe(self) -> None:
+        wipe_nodes(self._home.root / self.topology.name)
+
+    def has_data(self) -> bool:
+        return any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
+
+    def _holder(self, node: Node) -> Process | None:
+        if node not in self.topology.nodes and not node.data_dir:
+            raise ClusterError(
+                f"{node.id} was not started from here, so its process is unknown. Stop it on its own host."
+            )
+        return holder(self.data_dir(node))
+
+    def _note_stopped(self, node: Node) -> None:
+        """Records a clean stop if the node exited without recording one, so that it is not shown as dead."""
+        data_dir = self.data_dir(node)
+        # Do nothing if the write fails or the node was restarted meanwhile. `status` then shows its real state.
+        with contextlib.suppress(OSError, DataDirectoryInUse):
+            if (seen := probe_any_release(data_dir)).is_left_behind:
+                lock = _reserved(data_dir)
+                try:
+                    lock.leave(seen.started)
+                finally:
+                    lock.close()
+
+    def log_tail(self, node: Node, lines: int) -> list[str]:
+        return _tail(self.log_path(node), lines)
+
+    def audit_tail(self, node: Node, lines: int) -> list[str]:
+        return _tail(Path(f"{self.log_path(node)}{AUDIT_SUFFIX}"), lines)
+
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+        with contextlib.closing(LogTail(self.log_path(node))) as tail:
+            yield tail.last_lines(lines)
+            while True:
+                yield tail.new_lines()
+
+
+def _tail(path: Path, lines: int) -> list[str]:
+    with contextlib.closing(LogTail(path)) as tail:
+        found = [*tail.last_lines(lines), *tail.rest()]
+    return found[-lines:] if lines else []
+
+
+def _end(processes: Mapping[str, Process]) -> set[str]:
+    """Stops the processes, and returns the names of those that had to be killed."""
+    killed = end_all(processes, grace_seconds=STOP_GRACE_SECONDS)
+    for name in killed:
+        _note_killed(processes[name], f"it did not stop within {STOP_GRACE_SECONDS:.0f} s and was killed")
+    return killed
+
+
+def _note_killed(process: Process, reason: str) -> None:
+    """Records why the process was killed. A process that gets SIGKILL cannot record the reason itself."""
+    if process.data_dir is not None:
+        save_run(process.data_dir, Run(started=process.started).ended(SIGNAL_CODE_BASE + signal.SIGKILL, reason))
+
+
+def _reserved(data_dir: Path) -> ProcessFile:
+    """Locks a stopped node's data directory for its next process. Deletes the pid file of an old release."""
+    lock = reserve(data_dir)
+    pid_files.forget(data_dir)
+    return lock
+
+
+def _addresses(nodes: Iterable[Node]) -> str:
+    """Formats nodes as in MUFAKAT_CLUSTER: `node1=127.0.0.1:8000,...`."""
+    return ",".join(f"{node.id}={LOCAL_HOST}:{node.client_port}" for node in nodes)

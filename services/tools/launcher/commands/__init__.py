@@ -1,0 +1,1 @@
+"""The commands that start, stop, resize and configure a cluster."""

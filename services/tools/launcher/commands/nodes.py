@@ -1,0 +1,156 @@
+"""Implements the commands for individual nodes: `start`, `stop`, `kill` and `kill-leader`."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+
+from ..backends.backend import Backend, NodeProcess
+from ..errors import ClusterError
+from ..home import DOWN, UP, Cluster, Home
+from ..inspection.calls import Calls
+from ..inspection.cluster_view import cluster_view_of
+from ..inspection.quorum import confirm_outage
+from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
+from ..printing import echo
+from ..probe import GroupReport
+from ..topology import Node
+from .up_and_down import LauncherContext
+
+#: Timeout for the election after `kill-leader`.
+NEW_LEADER_SECONDS_MAX = 30.0
+
+#: Interval at which `kill-leader` polls for the new leader. The printed election time is only this precise.
+LEADER_POLL_SECONDS = 0.01
+
+
+def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
+    """Starts the given nodes, unless they are running, and waits until they respond.
+
+    If the cluster was down, it is marked as up, with only these nodes running.
+    """
+    home = context.home
+    _known_cluster(home)
+    with home.exclusive():
+        backend = context.backend(context.settled(_known_cluster(home)))
+        nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
+        hanging = wait_for_shutdown(backend, nodes, timeout_seconds=context.timeout_seconds)
+        missing = []
+        for node in nodes:
+            process = backend.process_of(node)
+            if node in hanging:
+                echo(
+                    f"{node.id} is running{_pid(process)} but does not respond yet. It may be reading its log "
+                    f"(`mufakat logs {node.id}`); if it hangs, stop it with `mufakat kill {node.id}`."
+                )
+            elif process.is_running:
+                echo(f"{node.id} is already running{_pid(process)}.")
+            else:
+                missing.append(node)
+        if backend.cluster.state == DOWN and missing:
+            home.keep(replace(backend.cluster, state=UP))
+        for node in missing:
+            backend.start(node)
+    wait_live(backend, missing, timeout_seconds=context.timeout_seconds)
+    for node in missing:
+        echo(f"{node.id} is running{_pid(backend.process_of(node))} on {backend.host}:{node.client_port}.")
+    reports = Calls(backend).fetch_statuses(tuple(missing)).values()
+    if any(not isinstance(report, str) and report.needed_releases for report in reports):
+        echo(cluster_view_of(backend).too_old(node_ids))
+
+
+def _known_cluster(home: Home) -> Cluster:
+    """Returns the cluster, whether it is up or down. Raises NoCluster if it has never run."""
+    cluster = home.cluster()
+    return cluster if cluster is not None and cluster.record is not None else home.require_cluster()
+
+
+def stop_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
+    """Stops nodes gracefully. Each node finishes its work and transfers its leadership.
+
+    `is_forced` skips the check that each group keeps its majority (`services.tools.launcher.inspection.quorum`).
+    """
+    _end_nodes(context, node_ids, is_kill=False, is_forced=is_forced)
+
+
+def kill_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
+    _end_nodes(context, node_ids, is_kill=True, is_forced=is_forced)
+
+
+def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bool, is_forced: bool) -> None:
+    backend = context.require_backend()
+    nodes = _find_nodes(backend, node_ids)
+    # Prompt the user before taking the file lock. The lock would block `mufakat start` in another terminal.
+    if not is_forced:
+        confirm_outage(cluster_view_of(backend), node_ids)
+    with context.home.exclusive():
+        processes = {node.id: backend.process_of(node) for node in nodes}
+        # Include nodes with an unknown state, so that the backend reports the problem.
+        running = [node for node in nodes if processes[node.id].state not in ("stopped", "dead")]
+        late: set[str] = set()
+        if is_kill:
+            for node in running:
+                backend.kill(node)
+        elif running:
+            late = backend.stop(*running)
+        for node in nodes:
+            if node not in running:
+                echo(f"{node.id} is not running ({processes[node.id].state}).")
+                continue
+            ended = "did not stop in time and was killed" if node.id in late else "was stopped"
+            echo(f"{node.id} {'was killed' if is_kill else ended}. {_restart_hint(backend, node)}")
+
+
+def _find_nodes(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
+    """Returns the nodes with these ids, without duplicates. Asks the cluster about nodes that were added later."""
+    wanted = dict.fromkeys(node_ids)
+    topology = backend.topology
+    if set(wanted) - {node.id for node in topology.nodes}:
+        topology = topology.with_added(tuple(member.node for member in cluster_view_of(backend).nodes))
+    return [topology.node(node_id) for node_id in wanted]
+
+
+def _restart_hint(backend: Backend, node: Node) -> str:
+    if node in backend.topology.nodes:
+        return f"{node.id} stays down until `mufakat start {node.id}`."
+    return f"{node.id} was not started by this command; start it as you did before."
+
+
+def _pid(process: NodeProcess) -> str:
+    return f" (pid {process.pid})" if process.pid else ""
+
+
+def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False) -> None:
+    """Kills the leader of a group, then prints the new leader and the duration of the election."""
+    backend = context.require_backend()
+    found, view = find_during_election(lambda view: view.leaders(group), backend, group)
+    if not found:
+        raise ClusterError(f"The group {group!r} has no leader now. `mufakat status` shows why.")
+    leader_id, led = max(found.items(), key=_term)
+    member = view.find(leader_id)
+    assert member is not None
+    if not is_forced:
+        confirm_outage(view, [leader_id])
+    with context.home.exclusive():
+        killed_at = time.monotonic()
+        backend.kill(member.node)
+    echo(f"{leader_id}{_pid(member.process)} was the leader of {group} in term {led.term} and was killed.")
+    new_id, leading = _newer_leader(backend, group, led.term)
+    seconds = time.monotonic() - killed_at
+    echo(f"{new_id} is now the leader of {group} in term {leading.term}, {seconds:.2f} s after the kill.")
+    echo(_restart_hint(backend, member.node))
+
+
+def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupReport]:
+    """Waits for a leader with a term above `old_term`, and returns its id and status."""
+    for _ in poll(NEW_LEADER_SECONDS_MAX, pause_seconds=LEADER_POLL_SECONDS):
+        leading = max(cluster_view_of(backend, group).leaders(group).items(), key=_term, default=None)
+        if leading and leading[1].term > old_term:
+            return leading
+    raise ClusterError(
+        f"No new leader of {group} within {NEW_LEADER_SECONDS_MAX:.0f} s. A majority of its nodes must be running; "
+        "see `mufakat status`."
+    )
+
+
+def _term(item: tuple[str, GroupReport]) -> int:
+    return item[1].term

@@ -1,0 +1,238 @@
+"""Formats the output of `mufakat status` as a table or JSON, and the hints that `mufakat up` prints."""
+
+import json
+import shlex
+from dataclasses import asdict
+from typing import Any
+
+from mufakat_cli.advice import command_line
+from mufakat_cli.output import in_bytes
+from mufakat_cli.version import differing
+from mufakat_server.common.settings.parsers import join_address
+from mufakat_server.services.base.version import VERSION
+
+from ..access import access
+from ..backends.backend import Backend
+from ..inspection.cluster_view import ClusterMember, ClusterView
+from ..logs.exits import Exit
+from ..printing import table
+from ..probe import GroupReport
+
+#: Shown in a cell for an unknown value.
+UNKNOWN = "-"
+
+HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
+
+
+def state_of(member: ClusterMember, group: str = "") -> str:
+    """Returns the STATE column of a node.
+
+        running   is ready for requests          unready   runs, but is not ready
+        stopped   was stopped on request         dead      was killed or crashed
+        removed   runs, but is not a member of `group` (or of any group)
+        away      was not started by this launcher, and does not respond
+        unknown   has a data directory that cannot be read
+    """
+    if member.report is None and member.process.state == "elsewhere":
+        return "away"
+    if not member.process.is_running and member.report is None:
+        return member.process.state
+    if member.is_removed or (group and member.memberships.get(group) == "none"):
+        return "removed"
+    return "unready" if member.reasons() else "running"
+
+
+def status_json(backend: Backend | None, view: ClusterView | None) -> str:
+    """Returns the cluster status as JSON.
+
+    A node's `role`, `term` and `leader` refer to its first group, and are null if the node does not respond. The
+    node's `status` object has these fields for every group.
+    """
+    record = backend.cluster.record if backend else None
+    content = {
+        "mode": record.mode if record else None,
+        "topology": record.topology if record else None,
+        "nodes": [_json_row(backend, member) for member in view.nodes] if backend and view else [],
+        "cluster": (backend.cluster.id or None) if backend else None,
+        "port_offset": record.port_offset if record else None,
+        "authentication": _has_authentication(backend) if backend else None,
+    }
+    return json.dumps(content, indent=2)
+
+
+def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
+    report, groups = member.report, member.node.groups
+    return {
+        "id": member.node.id,
+        "groups": list(groups),
+        "address": _address(backend, member),
+        "pid": _pid(member),
+        "state": state_of(member),
+        **_group_fields(member, groups[0] if groups else "", "role", "term", "leader"),
+        "version": report.version if report else None,
+        "disk_free_bytes": report.disk.free_bytes if report and report.disk else None,
+        "reasons": member.reasons() if member.process.is_running or report else {},
+        "exit": asdict(ended) if (ended := _exit(backend, member)) else None,
+        "status": {
+            group: {
+                "member": member.memberships.get(group) or None,
+                **_group_fields(member, group, "role", "term", "leader", "lag", "log_bytes", "version", "known"),
+            }
+            for group in groups
+        },
+    }
+
+
+def _exit(backend: Backend, member: ClusterMember) -> Exit | None:
+    return backend.exit_of(member.node) if member.process.state in ("stopped", "dead") else None
+
+
+def _of_group(member: ClusterMember, group: str) -> GroupReport | None:
+    return member.report.groups.get(group) if member.report else None
+
+
+def _group_fields(member: ClusterMember, group: str, *names: str) -> dict[str, Any]:
+    """Returns the named fields of the node's report for a group. The values are None if there is no report."""
+    report = _of_group(member, group)
+    return {name: getattr(report, name, None) for name in names}
+
+
+def status_text(backend: Backend, view: ClusterView) -> str:
+    """Returns a headline, a table with one row per node and group, and notes."""
+    rows = [_row(backend, member, group) for member in view.nodes for group in member.node.groups]
+    parts = (_headline(backend, view), table(HEADINGS, rows), *_remarks(backend, view))
+    return "\n".join(parts)
+
+
+def _headline(backend: Backend, view: ClusterView) -> str:
+    record = backend.cluster.record
+    versions = {*_versions(view).values()}
+    version = f", version {versions.pop()}" if len(versions) == 1 else ""
+    authentication = _authentication(backend, view)
+    unfinished = "; its last `up` did not finish" if backend.cluster.state == "starting" else ""
+    named = backend.cluster.id or "without an id"
+    return (
+        f"{record and record.topology} topology, {backend.mode} mode, cluster {named}{version}, "
+        f"authentication {authentication}{unfinished}"
+    )
+
+
+def _remarks(backend: Backend, view: ClusterView) -> list[str]:
+    """Returns the notes below the table, such as reasons why nodes are not ready, and the free disk space."""
+    remarks = []
+    for member in view.nodes:
+        reasons = member.reasons() if member.process.is_running or member.report else {}
+        too_new = member.report.needed_releases if member.report else {}
+        reasons = {group: why for group, why in reasons.items() if group not in too_new}
+        remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
+        if member.is_removed and member.process.is_running:
+            remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` stops it.")
+        if ended := _exit(backend, member):
+            remarks.append(f"{member.node.id} {ended}")
+        if member.process.problem:
+            remarks.append(f"{member.node.id}: {member.process.problem}")
+        if member.process.state == "elsewhere":
+            remarks.append(f"{member.node.id} is a member that was not started from here.")
+    if too_old := view.too_old([member.node.id for member in view.nodes]):
+        remarks.append(too_old)
+    remarks += release_remarks(backend, view)
+    remarks += version_remarks(view)
+    reports = [member.report for member in view.nodes if member.report]
+    if addresses := [report.redis for report in reports if report.redis]:
+        scheme = "rediss" if access(backend.cluster.settings).is_encrypted else "redis"
+        remarks.append(f"Redis's clients: {scheme}://{addresses[0]}")
+    remarks += [f"Warning: {report.redis_problem}." for report in reports if report.redis_problem]
+    problems = sorted({report.token_file_problem for report in reports if report.token_file_problem})
+    remarks += [f"Warning: {problem}. The previous tokens stay valid." for problem in problems]
+    frees = [report.disk.free_bytes for report in reports if report.disk]
+    if frees:
+        differ = len({in_bytes(free) for free in frees}) > 1
+        remarks.append(f"Free disk space: {in_bytes(min(frees))}{' at least' if differ else ''}.")
+    if False in (states := {report.authentication for report in reports}):
+        some = " on some nodes" if True in states else ""
+        remarks.append(f"Authentication is off{some} (MUFAKAT_AUTH_TOKENS): every client has full access.")
+    return remarks
+
+
+def release_remarks(backend: Backend, view: ClusterView) -> list[str]:
+    """Returns notes if the nodes run different releases, or a different release than this CLI."""
+    versions = _versions(view)
+    remarks = [note] if (note := differing(versions)) else []
+    if backend.mode == "local" and {*versions.values()} - {VERSION}:
+        remarks.append(f"This program has version {VERSION}. Each node will run this version after its next start.")
+    return remarks
+
+
+def _versions(view: ClusterView) -> dict[str, str]:
+    """Returns the release version of each node that reports one."""
+    return {member.node.id: member.report.version for member in view.nodes if member.report and member.report.version}
+
+
+def version_remarks(view: ClusterView) -> list[str]:
+    """Returns a note for each group that keeps an old log format because some members do not support the new one."""
+    remarks = []
+    for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
+        members = view.members(group)
+        reports = {member.node.id: _of_group(member, group) for member in members}
+        newest = max((report.known for report in reports.values() if report), default=0)
+        version = max((report.version for report in reports.values() if report), default=0)
+        behind = [node_id for node_id, report in reports.items() if report is None or report.known < newest]
+        if version < newest and behind:
+            remarks.append(
+                f"{group}: the log stays at version {version} until all members support version {newest}; "
+                f"{', '.join(behind)} {'does' if len(behind) == 1 else 'do'} not report it."
+            )
+    return remarks
+
+
+def _authentication(backend: Backend, view: ClusterView) -> str:
+    """Returns "on" or "off" for the running nodes. Adds a note if a restart will change that state."""
+    words = {True: "on", False: "off"}
+    reports = [member.report.authentication for member in view.nodes if member.report]
+    states = sorted({words[report] for report in reports if report is not None})
+    kept = words[_has_authentication(backend)]
+    now = " and ".join(states) or kept
+    return now if now == kept else f"{now} ({kept} once the nodes are started again)"
+
+
+def _has_authentication(backend: Backend) -> bool:
+    return any(map(backend.cluster.settings.get, ("MUFAKAT_AUTH_TOKENS", "MUFAKAT_AUTH_TOKENS_FILE")))
+
+
+def _pid(member: ClusterMember) -> int | None:
+    return member.process.pid or (member.report.pid if member.report and member.process.state == "running" else None)
+
+
+def _address(backend: Backend, member: ClusterMember) -> str:
+    node = member.node
+    return join_address(node.host or backend.host, node.client_port) if node.client_port else UNKNOWN
+
+
+def _row(backend: Backend, member: ClusterMember, group: str) -> tuple[str, ...]:
+    role, *numbers = [UNKNOWN] * 5
+    if report := _of_group(member, group):
+        numbers = [str(report.term), report.leader or "none", str(report.lag), in_bytes(report.log_bytes)]
+        role = report.role
+    membership = member.memberships.get(group, "")
+    return (
+        member.node.id,
+        group,
+        _address(backend, member),
+        str(_pid(member) or UNKNOWN),
+        state_of(member, group),
+        role,
+        {"none": "no", "": UNKNOWN}.get(membership, membership),
+        *numbers,
+    )
+
+
+def next_steps(backend: Backend) -> str:
+    node = backend.topology.members("lock")[0]
+    credentials = access(backend.cluster.settings)
+    url = f"{'https' if credentials.is_encrypted else 'http'}://{backend.host}:{node.client_port}"
+    trusting = f"--cacert {shlex.quote(credentials.ca)} " if credentials.ca else ""
+    return f"""Try next:
+  open {url}/ in a browser
+  curl -s {trusting}{url}/lock/acquire -H 'Content-Type: application/json' -d '{{"key": "A", "client_id": "client1"}}'
+  {command_line("status")}
+  {command_line("kill-leader --group lock")}"""

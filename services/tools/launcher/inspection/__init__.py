@@ -1,0 +1,1 @@
+"""Asks running nodes for their state, and waits for changes of it."""

@@ -1,0 +1,251 @@
+"""Polls nodes until they reach a state, and raises a descriptive error if they stop making progress."""
+
+import contextlib
+import textwrap
+import time
+from collections.abc import Callable, Iterator, Sequence, Sized
+from math import inf
+from typing import TypeVar
+
+from mufakat_server.services.server.reading_progress import REPORT_SECONDS, parse_reading
+
+from ..access import NO_RESPONSE, call
+from ..backends.backend import STOP_GRACE_SECONDS, Backend
+from ..errors import ClusterError
+from ..logs.view import LogLine, LogView
+from ..printing import ProgressLine
+from ..probe import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
+from ..topology import Node
+from .calls import Calls
+from .cluster_view import ClusterMember, ClusterView, cluster_view_of
+from .progress import StartupProgress
+
+Found = TypeVar("Found", bound=Sized)
+#: The reasons why a command still waits, by node id and group. The group "" stands for the whole node.
+Reasons = dict[str, dict[str, str]]
+
+#: A wait for starting nodes fails after this long without progress.
+STUCK_SECONDS_MAX = 90.0
+
+#: The same for a node that copies its data. Older releases report no progress while they receive a snapshot.
+COPY_STUCK_SECONDS_MAX = 600.0
+
+#: Timeout for an election, in commands that need a leader.
+ELECTION_SECONDS_MAX = 10.0
+
+POLL_SECONDS = 0.1
+SLOW_POLL_SECONDS = 1.0
+
+#: The progress line shortens the reason why a node is not ready to this length. Errors show the whole reason.
+REASON_LENGTH_MAX = 80
+
+#: Number of log lines that are shown when a node exits unexpectedly.
+TAIL_LINES = 8
+
+
+def poll(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterator[float]:
+    """Drives a polling loop: yields the elapsed seconds and sleeps, until `seconds_max` has passed."""
+    began = time.monotonic()
+    while (waited := time.monotonic() - began) <= seconds_max:
+        yield waited
+        time.sleep(pause_seconds)
+
+
+def wait_for_shutdown(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float | None) -> Sequence[Node]:
+    """Waits for nodes that are shutting down, for example after an interrupted `stop`.
+
+    Such a node is running but does not respond. Returns the nodes that are still in this state after
+    `STOP_GRACE_SECONDS`, or a shorter `timeout_seconds`. Either they hang, or they are still reading a long Raft log.
+    """
+    silent = nodes
+    for _ in poll(min(STOP_GRACE_SECONDS, timeout_seconds or inf)):
+        processes = backend.processes()
+        silent = [node for node in nodes if processes[node.id].is_running and not _answers(backend, node)]
+        if not silent:
+            break
+    return silent
+
+
+def _answers(backend: Backend, node: Node) -> bool:
+    return call(Calls(backend).address(node), "/livez", timeout_seconds=PROBE_TIMEOUT_SECONDS)[0] != NO_RESPONSE
+
+
+def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
+    """Raises ClusterError, with the end of the node's log, if one of the nodes has exited."""
+    processes = backend.processes()
+    ended = [node for node in nodes if not processes[node.id].is_running]
+    if ended:
+        view, lines = LogView([ended[0].id]), backend.log_tail(ended[0], TAIL_LINES)
+        tail = "\n".join(f"  {view.render(LogLine.of(ended[0].id, line))}" for line in lines)
+        names = ", ".join(node.id for node in ended)
+        raise ClusterError(
+            f"{names} exited during startup. `mufakat logs {ended[0].id}` shows why, `mufakat start {ended[0].id}` "
+            "tries again, and `mufakat down` stops the other nodes. Last lines of "
+            f"{ended[0].id}:\n{tail or '  (it wrote nothing)'}"
+        )
+
+
+def _wait(
+    backend: Backend,
+    look: Callable[[ClusterView, float], Reasons],
+    *,
+    count: int,
+    goal: str,
+    timeout_seconds: float | None,
+    stuck_seconds: float,
+) -> tuple[float, ClusterView]:
+    """Polls until `look(view, elapsed seconds)` returns no reason to wait. Returns the seconds and the last view.
+
+    Fails after `timeout_seconds` if given, and otherwise after `stuck_seconds` without progress of any node.
+    `count` and `goal` are for messages, as in "2 of 3 nodes ready".
+    """
+    line, progress = ProgressLine(), StartupProgress()
+    began = time.monotonic()
+    waited = advanced = 0.0
+    try:
+        while True:
+            # A long wait suggests a slow host. Its nodes need more time to respond, and each poll slows them down.
+            probe_seconds = min(waited / 2, SLOW_PROBE_TIMEOUT_SECONDS, (timeout_seconds or inf) - waited)
+            view = cluster_view_of(backend, timeout_seconds=max(PROBE_TIMEOUT_SECONDS, probe_seconds))
+            waited = time.monotonic() - began
+            if not (waiting := look(view, waited)):
+                return waited, view
+            members = [member for member in view.nodes if member.node.id in waiting]
+            silent = [each for each in members if not each.report and each.node in backend.topology.nodes]
+            if ended := [each.node for each in silent if not each.process.is_running]:
+                check_running(backend, ended)
+            if waited > REPORT_SECONDS:
+                waiting |= {each.node.id: {"": why} for each in silent if (why := _reading(backend, each.node))}
+            if sum(_advances(progress, each, waiting.get(each.node.id, {})) for each in view.nodes):
+                advanced = waited
+            if waited >= (timeout_seconds or advanced + stuck_seconds):
+                raise ClusterError(_describe_timeout(goal, waiting, waited, waited - advanced))
+            done = count - len(waiting)
+            line.update(f"{done} of {count} nodes {goal} after {waited:.0f} s; {_summary(waiting)}", done / count)
+            time.sleep(min(max(POLL_SECONDS, waited / 20), SLOW_POLL_SECONDS))
+    finally:
+        line.clear()
+
+
+def _reading(backend: Backend, node: Node) -> str:
+    """Returns the progress of a node that does not listen yet, or "" if its log shows none."""
+    # `docker logs` fails with some logging drivers.
+    with contextlib.suppress(ClusterError, OSError):
+        return parse_reading("".join(backend.log_tail(node, 1)))
+    return ""
+
+
+def _advances(progress: StartupProgress, member: ClusterMember, reasons: dict[str, str]) -> int:
+    """Returns the number of the node's groups that have made progress. Reaching the goal counts, too."""
+    snapshots = {group: each.snapshot_index for group, each in member.report.groups.items()} if member.report else {}
+    return sum(
+        progress.advance(member.node.id, group, reasons.get(group, ""), snapshots.get(group, 0))
+        for group in ("", *member.node.groups)
+    )
+
+
+def _summary(waiting: Reasons) -> str:
+    """Names one reason. It prefers a reason with a number, because that number shows the progress."""
+    reasons = [(node_id, group, why) for node_id, groups in waiting.items() for group, why in groups.items()]
+    node_id, group, why = max(reasons, key=lambda each: any(map(str.isdigit, each[2])))
+    others = f" and {len(waiting) - 1} more" if len(waiting) > 1 else ""
+    return f"waiting for {node_id} ({textwrap.shorten(_words({group: why}), REASON_LENGTH_MAX)}){others}"
+
+
+def _describe_timeout(goal: str, waiting: Reasons, waited_seconds: float, stuck_seconds: float) -> str:
+    named = ", ".join(f"{node_id} ({_words(reasons)})" for node_id, reasons in waiting.items())
+    return (
+        f"Not {goal} after {waited_seconds:.0f} s: {named}. The last progress was {stuck_seconds:.0f} s ago. "
+        f"The nodes keep running. `mufakat logs {next(iter(waiting))}` may show why they are late; "
+        "`mufakat down` stops the cluster."
+    )
+
+
+def wait_ready(
+    backend: Backend,
+    nodes: Sequence[Node],
+    *,
+    timeout_seconds: float | None = None,
+    stuck_seconds: float = STUCK_SECONDS_MAX,
+) -> tuple[float, ClusterView]:
+    """Waits until each node is ready in all groups of which it is a member. Ignores removed nodes.
+
+    Returns the elapsed seconds and the final view of the cluster. Fails early if a node can never become ready,
+    because its data is damaged or was written by a newer release.
+    """
+    ids = {node.id for node in nodes}
+
+    def look(view: ClusterView, waited: float) -> Reasons:
+        asked = [member for member in view.nodes if member.node.id in ids]
+        waiting = {each.node.id: why for each in asked if not each.is_removed and (why := each.reasons())}
+        # A node's release may be too old to read its data. Wait for all nodes, to report every such node.
+        if all(each.report for each in asked) and (too_old := view.too_old(waiting)):
+            raise ClusterError(too_old)
+        reports = {each.node.id: each.report for each in asked if each.report}
+        damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
+        # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
+        if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
+            raise ClusterError(_describe_damage(damaged))
+        return waiting
+
+    return _wait(
+        backend, look, count=len(ids), goal="ready", timeout_seconds=timeout_seconds, stuck_seconds=stuck_seconds
+    )
+
+
+def _describe_damage(damaged: dict[str, dict[str, str]]) -> str:
+    lines = [f"  {node}, {group}: {why}" for node, groups in damaged.items() for group, why in groups.items()]
+    advice = "The nodes keep running. `mufakat doctor` says how to repair them."
+    return "\n".join(("Data is damaged:", *lines, advice))
+
+
+def _words(reasons: dict[str, str]) -> str:
+    return "; ".join(f"{group}: {why}" if group else why for group, why in reasons.items())
+
+
+def wait_live(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float | None) -> None:
+    """Waits until the nodes respond. Does not wait for readiness, which may depend on stopped nodes."""
+    ids = {node.id for node in nodes}
+
+    def look(view: ClusterView, waited: float) -> Reasons:
+        silent = [each for each in view.nodes if each.node.id in ids and not each.report]
+        for each in silent:
+            # Unlike the view, this call raises Conflict if another node responds on the port.
+            Calls(backend).fetch_status(each.node)
+        return {each.node.id: each.reasons() for each in silent}
+
+    _wait(backend, look, count=len(ids), goal="up", timeout_seconds=timeout_seconds, stuck_seconds=STUCK_SECONDS_MAX)
+
+
+def wait_votes(backend: Backend, node_id: str, groups: Sequence[str], *, timeout_seconds: float | None) -> float:
+    """Waits until the member is a voter in each of `groups` that it hosts. Returns the elapsed seconds."""
+
+    def look(view: ClusterView, waited: float) -> Reasons:
+        member = view.find(node_id)
+        if member is None:
+            return {node_id: {"": "is not a member"}}
+        learning = {name: "not a voter yet" for name in groups if member.memberships.get(name, "voter") != "voter"}
+        return {node_id: learning | member.reasons()} if learning else {}
+
+    return _wait(
+        backend, look, count=1, goal="voting", timeout_seconds=timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
+    )[0]
+
+
+def find_during_election(
+    look: Callable[[ClusterView], Found],
+    backend: Backend,
+    group: str,
+    needed: Callable[[ClusterView], int] = lambda _: 1,
+) -> tuple[Found, ClusterView]:
+    """Polls a group until `look` finds enough nodes, such as a leader. Returns these nodes and the last cluster view.
+
+    `needed` says how many are enough. Gives up if too few nodes are running, or after `ELECTION_SECONDS_MAX`.
+    """
+    for _ in poll(ELECTION_SECONDS_MAX):
+        view = cluster_view_of(backend, group)
+        found = look(view)
+        running = sum(member.report is not None or member.process.is_running for member in view.nodes)
+        if len(found) >= needed(view) or running < needed(view):
+            break
+    return found, view

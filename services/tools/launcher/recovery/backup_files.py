@@ -1,0 +1,97 @@
+"""Writes a backup file atomically: the file gets its final name only when it is complete and verified.
+
+The target must be a regular file or must not exist. Otherwise the rename could replace a device, such as /dev/null,
+for all users of the host. A symbolic link is rejected too, because the file behind it is managed elsewhere.
+"""
+
+import os
+import stat
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import BinaryIO
+
+from mufakat_server.raft.storage import StorageError
+from mufakat_server.raft.storage.backup import Backup, verify_backup
+from mufakat_server.raft.storage.files import RealFiles
+
+from ..errors import ClusterError, UsageError, reason
+
+#: File types that a backup must not replace, and their names in error messages.
+_KINDS: tuple[tuple[Callable[[int], bool], str], ...] = (
+    (stat.S_ISDIR, "a folder"),
+    (stat.S_ISLNK, "a symbolic link"),
+    (stat.S_ISFIFO, "a named pipe"),
+    (stat.S_ISSOCK, "a socket"),
+    (stat.S_ISCHR, "a device"),
+    (stat.S_ISBLK, "a device"),
+)
+
+
+def check_target(file: Path) -> None:
+    """Checks, without writing, that `file` is a valid target for a backup."""
+    try:
+        mode = file.lstat().st_mode
+    except FileNotFoundError:
+        if not file.parent.is_dir():
+            raise UsageError(f"There is no folder {file.parent}. Create it first, or choose another FILE.") from None
+        return
+    except NotADirectoryError:
+        raise UsageError(f"{file.parent} is not a folder. Choose another FILE.") from None
+    except OSError as error:
+        raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
+    if not stat.S_ISREG(mode):
+        kind = next((name for is_kind, name in _KINDS if is_kind(mode)), "not a regular file")
+        raise UsageError(f"{file} is {kind}, and a backup can only replace a regular file. Choose another FILE.")
+
+
+def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
+    """Writes `pieces` to `file` and verifies the backup. Opens the temporary file before it reads `pieces`."""
+    with replacing(file) as output:
+        output.writelines(pieces)
+        output.flush()
+        try:
+            backup = verify_backup(Path(output.name))
+        except StorageError as error:
+            raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
+    return replace(backup, path=file)
+
+
+@contextmanager
+def replacing(file: Path) -> Iterator[BinaryIO]:
+    """Yields a temporary file that only its owner can read. It replaces `file` if the block succeeds."""
+    check_target(file)
+    temporary = file.with_name(f"{file.name}.{os.getpid()}.partial")
+    try:
+        temporary.unlink(missing_ok=True)
+        with open(temporary, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
+            yield output
+            output.flush()
+            os.fsync(output.fileno())
+        check_target(file)
+        os.replace(temporary, file)
+        RealFiles().sync_directory(file.absolute().parent)
+    except OSError as error:
+        raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
+    finally:
+        # On a read-only file system, this fails even for a missing file, and would hide the first error.
+        with suppress(OSError):
+            temporary.unlink()
+
+
+def describe_backup(backup: Backup) -> str:
+    """Returns a one-line description of a backup."""
+    head, taken = backup.head, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.head.taken_ms / 1000))
+    life = f", with the group identity {backup.meta.configuration.life}" if backup.meta.configuration.life else ""
+    of_cluster = f" of the cluster {head.cluster}" if head.cluster else ""
+    return (
+        f"{backup.path}: group {head.group} at index {backup.meta.index}, {backup.end.size} bytes, taken {taken} "
+        f"at {head.node}{of_cluster} by version {head.version}{life}"
+    )
+
+
+def _describe_error(error: OSError, file: Path) -> str:
+    """Formats an OS error. The text names the folder for a permission error, and the file for other errors."""
+    return f"{file.parent if isinstance(error, PermissionError) else file}: {reason(error)}"

@@ -1,0 +1,161 @@
+"""Takes a backup of a Raft group, from a running node or from the data directory of a stopped node.
+
+A backup from a data directory is meant for cases in which no node can run. It contains the state of that one disk,
+which may differ from the committed state. The directory is not modified, and no lock file is created in it.
+"""
+
+import http.client
+import json
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode
+
+from mufakat_cli.output import in_bytes
+from mufakat_server.common.settings.parsers import join_address
+from mufakat_server.raft.storage.backup import Backup, BackupEncoder, BackupHead
+from mufakat_server.raft.storage.cluster import load_cluster_id
+from mufakat_server.raft.storage.reading import reading
+from mufakat_server.services.base.version import VERSION
+
+from ..access import Access, access_to
+from ..backends.backend import Backend
+from ..commands.up_and_down import LauncherContext
+from ..errors import ClusterError, UsageError, reason
+from ..inspection.calls import Calls
+from ..inspection.cluster_view import ClusterMember, ClusterView
+from ..inspection.waiting import find_during_election
+from ..printing import ProgressLine
+from .backup_files import check_target, write_backup
+from .data_folders import checked_id, one_group_folder, reading_under
+
+if TYPE_CHECKING:
+    from mufakat_server.services.tools.offline.disks import Disk
+
+#: Socket timeout while a backup is downloaded.
+READ_TIMEOUT_SECONDS = 60.0
+PIECE_BYTES = 1 << 20
+#: Maximum number of bytes that are read from an error response.
+ANSWER_BYTES_MAX = 4_096
+
+#: The node id that is written into the backup of a data directory if the real id is unknown.
+OFFLINE_NODE = "offline"
+#: Printed after the backup of a data directory.
+CAVEAT = (
+    "This backup contains the state of one disk. It may lack writes that only other nodes acknowledged. Its last "
+    "entries may never have been acknowledged."
+)
+
+
+def take_backup(context: LauncherContext, group: str, file: Path, *, address: str = "") -> Backup:
+    """Downloads a backup of `group`, verifies it and writes it to `file` atomically.
+
+    Args:
+        address: host:port of the node. If empty, a ready node of the local cluster is used.
+    """
+    check_target(file)
+    if address:
+        source, access = access_to(address, context.environ)
+    else:
+        source, access = _ready_member(context.require_backend(), group)
+    return download_backup(source, access, file, group=group)
+
+
+def download_backup(source: tuple[str, int], access: Access, file: Path, **query: str) -> Backup:
+    """Calls `/admin/backup` at one node, and writes the verified response to `file`."""
+    path = f"/admin/backup?{urlencode(query)}"
+    progress = ProgressLine()
+    try:
+        return write_backup(file, _counted(_download(source, path, access), progress))
+    finally:
+        progress.clear()
+
+
+def _counted(pieces: Iterable[bytes], progress: ProgressLine) -> Iterator[bytes]:
+    count = 0
+    for piece in pieces:
+        count += len(piece)
+        progress.update(f"{in_bytes(count)} received")
+        yield piece
+
+
+def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access]:
+    """Returns the address and credentials of a ready member. Waits if an election may be in progress."""
+    calls = Calls(backend)
+
+    def ready_members(view: ClusterView) -> list[ClusterMember]:
+        members = view.members(group)
+        return [each for each in members if each.report and (state := each.report.groups.get(group)) and state.ready]
+
+    ready, view = find_during_election(ready_members, backend, group)
+    if not ready:
+        errors = [f"{each.node.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
+        why = f" ({'; '.join(errors)})" if errors else ""
+        raise ClusterError(f"No node of the group {group!r} is ready{why}. `mufakat status` shows why.")
+    return calls.address(ready[0].node), calls.access
+
+
+def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[bytes]:
+    named = join_address(*address)
+    connection = access.connection(*address, READ_TIMEOUT_SECONDS)
+    try:
+        connection.request("GET", path, headers=access.headers)
+        response = connection.getresponse()
+        if response.status != 200:
+            raise ClusterError(f"{named} returned {response.status}: {_detail(response.read(ANSWER_BYTES_MAX))}")
+        while piece := response.read(PIECE_BYTES):
+            yield piece
+    except http.client.HTTPException as error:
+        raise ClusterError(f"The download was interrupted: {error!r}. Nothing was written; try again.") from error
+    except (OSError, ValueError) as error:
+        # An invalid host name raises ValueError.
+        raise ClusterError(f"No backup was written: {named} cannot be reached: {reason(error)}.") from error
+    finally:
+        connection.close()
+
+
+def _detail(text: bytes) -> str:
+    """Returns the `detail` field of an error response, or the whole body if there is no such field."""
+    try:
+        return str(json.loads(text)["detail"])
+    except (ValueError, TypeError, KeyError):
+        return text.decode("utf-8", "replace")
+
+
+def back_up_disk(root: Path, group: str, file: Path, *, node: str = "") -> Backup:
+    """Writes a verified backup of `group` from a data directory to `file`, atomically.
+
+    Args:
+        root: a node's data directory or a group's folder. If it contains only one group, `group` may be empty.
+        node: the node id to use if the directory does not record one.
+    """
+    # Imported lazily: the services are slow to import, and a download does not need them.
+    from mufakat_server.services.tools.offline.disks import load_disk, recorded_node
+
+    check_target(file)
+    _check_apart(file, root)
+    node = checked_id(node)
+    with reading_under(root):
+        name, folder = one_group_folder(root, group)
+        with reading(folder) as contents:
+            disk = load_disk(contents, name)
+    if disk.is_empty:
+        raise ClusterError(f"{folder} contains no log entries of the group {name}.")
+    return write_backup(file, _pieces(disk, recorded_node(folder) or node or OFFLINE_NODE))
+
+
+def _check_apart(file: Path, root: Path) -> None:
+    if file.absolute().parent.resolve().is_relative_to(root.resolve()):
+        raise UsageError(f"{file} is inside {root}, which must not be changed. Choose a FILE outside it.")
+
+
+def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
+    # A restore skips the fencing tokens and message ids that may have been issued since the time of the backup.
+    # So record the time of this disk's last write, not the current time: other nodes may have kept running.
+    cluster = load_cluster_id(disk.directory.absolute().parent)
+    head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
+    encoder = BackupEncoder(head, disk.meta)
+    yield encoder.begin()
+    for chunk in disk.machine.snapshot():
+        yield encoder.chunk(chunk)
+    yield encoder.end()

@@ -1,0 +1,97 @@
+"""Implements `mufakat repair`, which replaces a node's damaged data with data from the other nodes.
+
+    remove the node from its group and add it again -> move its damaged files aside -> restart it -> it catches up
+
+Only data that the node itself rejects as damaged is moved, and nothing is deleted. A majority of the group must be
+healthy without this node, because such a majority has every acknowledged write.
+"""
+
+from ..backends.backend import Backend
+from ..commands.up_and_down import LauncherContext
+from ..errors import ClusterError
+from ..inspection.calls import Calls
+from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
+from ..inspection.waiting import (
+    COPY_STUCK_SECONDS_MAX,
+    find_during_election,
+    wait_for_shutdown,
+    wait_live,
+    wait_ready,
+    wait_votes,
+)
+from ..printing import echo
+from ..probe import SLOW_PROBE_TIMEOUT_SECONDS
+from ..topology import Node
+
+
+def repair_node(context: LauncherContext, node_id: str) -> None:
+    """Repairs one node, and waits until it is a voter in each group again.
+
+    An interrupted repair is safe. If the damaged files are not moved yet, the node still reports them, and the repair
+    can be run again. If they are moved, the membership change is already done, and the node only needs a restart.
+    """
+    context.home.require_cluster()
+    with context.home.exclusive():
+        backend = context.backend(context.settled(context.home.require_cluster()))
+        node = backend.topology.node(node_id)
+        wait_for_shutdown(backend, [node], timeout_seconds=context.timeout_seconds)
+        if not backend.process_of(node).is_running:
+            backend.start(node)
+        wait_live(backend, [node], timeout_seconds=context.timeout_seconds)
+        calls = Calls(backend, SLOW_PROBE_TIMEOUT_SECONDS)
+        report = calls.fetch_status(node)
+        if not isinstance(report, str) and report.needed_releases:
+            raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
+        problems = {} if isinstance(report, str) else report.refused
+        if not problems:
+            raise ClusterError(f"Nothing is damaged on {node_id}: all of its data is usable.")
+        for group, problem in problems.items():
+            echo(f"{node_id}, group {group}: {problem}")
+        helpers = {group: _healthy_voter(backend, node, group) for group in problems}
+        for group, helper in helpers.items():
+            _readd(calls, backend, node, group, helper)
+        for group, aside in calls.ask(node, "/admin/repair", {})["put_aside"].items():
+            echo(f"The damaged files of {group} are kept in {aside}.")
+        backend.stop(node)
+        backend.start(node)
+    seconds, _ = wait_ready(
+        backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
+    )
+    seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
+    echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
+
+
+def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember:
+    """Returns a ready voter, after checking that a majority is ready without the damaged node.
+
+    Waits if an election may be in progress.
+    """
+
+    def ready_voters(view: ClusterView) -> list[ClusterMember]:
+        others = [member for member in view.voters(group) if member.node.id != damaged.id]
+        return [each for each in others if each.report and (state := each.report.groups.get(group)) and state.ready]
+
+    def majority(view: ClusterView) -> int:
+        return len(view.voters(group)) // 2 + 1
+
+    ready, view = find_during_election(ready_voters, backend, group, majority)
+    voters, needed = view.voters(group), majority(view)
+    if len(ready) < needed:
+        named = ", ".join(member.node.id for member in voters)
+        raise ClusterError(
+            f"Only {len(ready)} of the {len(voters)} voters of {group} ({named}) are ready. The repair needs "
+            f"{needed}, not counting {damaged.id}, so that no acknowledged write is lost. Start or repair the others "
+            "first. If a majority is permanently lost, use `mufakat recover` to rebuild the group from one disk, or "
+            "`mufakat restore` with a backup."
+        )
+    return ready[0]
+
+
+def _readd(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
+    """Removes the node and adds it again, because a group rejects a known member whose data was replaced."""
+    assert helper.report is not None
+    reached_at = helper.report.addresses.get(node.id)
+    calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})
+    added = {"id": node.id, "address": reached_at or f"{backend.host}:{node.client_port}", "group": group}
+    calls.ask(helper.node, "/admin/members", {"add": added})
+    echo(f"{node.id} was added to {group} again.")

@@ -1,0 +1,227 @@
+"""Restores a Raft group from a backup by writing the data directories of stopped nodes.
+
+All nodes get the same initial snapshot, the same members and the same new `life`. A life is an id that distinguishes
+the restored group from the original. The backup is verified and loaded before any write. No data is overwritten.
+
+A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
+may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
+value that is based on the wall clock time of the restore, which is recorded in `life`:
+
+    floor      = microseconds since 2020-01-01
+    next value = max(floor, value in the backup + a fixed margin + microseconds since the backup was taken)
+
+The floor grows by a million per second, faster than a state machine can issue values. So a later restore starts above
+all earlier values, whichever backup it uses, and needs no record of earlier restores. If a clock was wrong, the
+counters in a backup may already be above the floor. The second argument of `max` covers that case. The floor
+reaches the upper limit of the counters, 2**53, in the year 2305.
+"""
+
+import os
+import shutil
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from mufakat_server.common.clock import wall_us
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, HardState, Index, SnapshotMeta, Term
+from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
+from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_storage
+from mufakat_server.raft.storage.backup import Backup, backup_chunks, verify_backup
+from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
+from mufakat_server.raft.storage.reading import read_directory
+from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, copy_ownership, publish, real
+from mufakat_server.services.operations.catalogue import SERVICES
+
+from .disks import loaded_machine
+
+#: The epoch of the counters (2020-01-01), in microseconds since 1970.
+NUMBERS_SINCE_US = 1_577_836_800_000_000
+#: Added to each counter as a margin for clock skew. A counter needs at least ten seconds to advance this far.
+NUMBERS_SKIPPED = 10_000_000
+#: The upper limit of the counters. JavaScript represents integers exactly up to this value.
+NUMBERS_MAX = 2**53
+#: Maximum time by which this host's clock may be behind the timestamp of the backup.
+CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
+#: All nodes must be restored within one day of the first node. Later, a node may be empty because it lost its disk
+#: after voting in the restored group. If restored again, it would not know its vote and could vote twice in a term.
+LIFE_AGE_US_MAX = 86_400_000_000
+
+
+class RestoreRefused(StorageError):
+    """The backup is valid, but the restore could reuse counter values."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestorableGroup:
+    """A verified and loaded backup that can be written to any number of nodes."""
+
+    backup: Backup
+    chunks: tuple[bytes, ...]
+    #: The new group identity.
+    life: str
+    #: The index at which the new log starts.
+    index: Index
+
+
+@dataclass(frozen=True, slots=True)
+class CounterJump:
+    """Advances a counter past every value that a client may have received."""
+
+    skipped: int
+    floor: int
+
+    @classmethod
+    def since(cls, taken_us: int, life: str) -> "CounterJump":
+        """Returns the jump for a state saved at `taken_us` (microseconds since 1970) and restored as `life`.
+
+        Raises:
+            RestoreRefused: the clock is wrong.
+        """
+        began_us = made_us(life)
+        if began_us < taken_us - CLOCK_BEHIND_US_MAX:
+            raise RestoreRefused(
+                f"it is dated {_utc(taken_us)}, but the clock of this machine says {_utc(began_us)}; tokens, "
+                "versions and message ids depend on the clock, so correct the clock first, or wait until that time"
+            )
+        jump = cls(NUMBERS_SKIPPED + began_us - taken_us, began_us - NUMBERS_SINCE_US)
+        if jump.floor > NUMBERS_MAX:
+            raise RestoreRefused(f"the clock of this machine says {_utc(began_us)}: correct the clock first")
+        return jump
+
+    def index(self, index: Index) -> Index:
+        """Returns the index at which the new log starts, for a state that was taken at `index`.
+
+        Raises:
+            RestoreRefused: the result would exceed `NUMBERS_MAX`.
+        """
+        begins = self(index)
+        if begins > NUMBERS_MAX:
+            raise RestoreRefused(f"its index {index} is too large for the current date")
+        return begins
+
+    def __call__(self, number: int) -> int:
+        return max(number + self.skipped, self.floor)
+
+
+def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> RestorableGroup:
+    """Verifies a backup file, loads it into a state machine and advances its counters.
+
+    Args:
+        life: the group identity, if another node was already restored. If empty, a new identity is created.
+        has_begun: accepts a `life` older than a day. Pass True if other restored nodes have run, but never this one.
+
+    Raises:
+        CorruptSnapshot: the backup is damaged or invalid.
+        UnknownFormat: a newer release wrote the backup.
+        RestoreRefused: the clock is wrong, or `life` is too old or belongs to another backup.
+        OSError: the file cannot be read.
+    """
+    backup = verify_backup(path)
+    life = life or restored_life(backup.checksum)
+    if not is_restored_from(life, backup.checksum):
+        raise RestoreRefused(f"{life!r} is not the `--life` value of a restore of this backup")
+    if not has_begun and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
+        raise RestoreRefused(
+            f"the group identity {life} was created at {_utc(made_us(life))}, and this node may have voted or "
+            "acknowledged writes since then; start it with an empty data directory, and it will join the group"
+        )
+    jump = CounterJump.since(backup.head.taken_ms * 1_000, life)
+    index = jump.index(backup.meta.index)
+    name = backup.head.group
+    if name not in SERVICES:
+        raise CorruptSnapshot(str(path), 0, f"it belongs to the unknown group {name!r}")
+    begins = VERSION_0 if backup.head.is_version0 else FIRST_VERSION
+    machine = loaded_machine(name, backup_chunks(path), str(path), begins=begins)
+    machine.leave_version0()
+    machine.inner.skip_numbers(jump.skipped, jump.floor)
+    return RestorableGroup(backup, tuple(machine.snapshot()), life, index)
+
+
+def _utc(us: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(us / 1_000_000))
+
+
+def is_empty(directory: Path) -> bool:
+    """Returns True if a group's directory is missing or contains at most a lock file."""
+    return not directory.exists() or not any(name != "LOCK" for name in os.listdir(directory))
+
+
+def write_group(
+    group: RestorableGroup,
+    *directories: Path,
+    voters: Sequence[str],
+    before_publishing: Callable[[], None] = lambda: None,
+) -> SnapshotMeta:
+    """Writes the data directories of the group's nodes, and returns the metadata of their initial snapshot.
+
+    All directories are written under temporary names and then renamed. An interruption between two renames leaves
+    some nodes empty. That is safe: if a majority is restored, the empty nodes join it. Otherwise the group waits.
+
+    Args:
+        before_publishing: called after all directories are written and before the first is renamed.
+
+    Raises:
+        FileExistsError: a directory is not empty.
+        DiskFull, OSError: a write failed.
+    """
+    directories = tuple(map(real, directories))
+    for directory in directories:
+        if not is_empty(directory):
+            raise FileExistsError(f"{directory} is not empty")
+    members = Configuration(tuple(sorted(voters)), life=group.life)
+    meta = replace(group.backup.meta, index=group.index, configuration=members)
+    temporaries = [directory.with_name(directory.name + RESTORING_SUFFIX) for directory in directories]
+    try:
+        for temporary in temporaries:
+            shutil.rmtree(temporary, ignore_errors=True)
+            write_initial_log(temporary, meta, group.chunks)
+            copy_ownership(temporary.parent, temporary)
+        before_publishing()
+    except BaseException:
+        for temporary in temporaries:
+            shutil.rmtree(temporary, ignore_errors=True)
+        raise
+    for temporary, directory in zip(temporaries, directories, strict=True):
+        if directory.exists():
+            shutil.rmtree(directory)
+        publish(temporary, directory)
+    return meta
+
+
+def write_initial_log(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], *, term: Term = 0) -> None:
+    """Durably creates a data directory with this snapshot. Stores `term`, or the snapshot's term if that is higher.
+
+    Raises:
+        DiskFull, OSError: a write failed.
+    """
+    storage, _ = open_storage(directory)
+    try:
+        storage.save_snapshot(meta, chunks)
+        storage.write([Persist(HardState(max(term, meta.term)), (), meta)])
+    finally:
+        storage.close()
+
+
+def life_of(directory: Path) -> str:
+    """Returns the group identity in the directory's snapshot, or "" if there is none or it is unreadable."""
+    try:
+        found = read_directory(directory)
+    except (StorageError, OSError):
+        return ""
+    return found.snapshot.configuration.life if found.snapshot is not None else UNKNOWN_LIFE
+
+
+def was_started(directory: Path) -> bool:
+    """Returns True if a node has started on a restored directory, and so may have voted or acknowledged entries.
+
+    Raises:
+        StorageError, OSError: the directory cannot be read.
+    """
+    found = read_directory(directory)
+    # A starting node first writes its random id to the file `INCARNATION`. That file may have been deleted, so also
+    # check for log entries and for a changed term or vote.
+    beginning = found.snapshot is not None and found.hard_state == HardState(found.snapshot.term)
+    return (directory / INCARNATION_NAME).exists() or bool(found.entries) or not beginning

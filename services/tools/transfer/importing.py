@@ -1,0 +1,95 @@
+"""Implements `mufakat import`: report, copy, compare.
+
+The command keeps no state. It copies only the keys that the cluster lacks, so a second run resumes the first.
+"""
+
+import time
+from contextlib import closing
+from dataclasses import dataclass
+
+from mufakat_server.services.cache.databases import name_in
+from mufakat_server.services.protocols.redis.rdb.files import Record
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
+from mufakat_server.services.tools.launcher.printing import echo
+
+from .capacity import Capacity, proposal
+from .report import counted, differences, report
+from .sources import Source
+from .survey import SizeLimits, Survey, records_with_progress, survey
+from .target import Target
+from .writer import Writer
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    is_dry: bool = False
+    configure: bool = False
+    replace: bool = False
+    skip_unsupported: bool = False
+
+
+def import_keys(source: Source, target: Target, options: Options) -> None:
+    with closing(Writer(target.redis_endpoints())) as writer:
+        limits = _size_limits(writer)
+        echo("\n".join([f"Source: {source.name}", *source.notes]))
+        before = survey(source, target.snapshot(), limits, "Reading the source")
+        current = target.capacity()
+        proposed = proposal(current, before.usage, source.policy)
+        echo(f"\n{report(before, current, proposed)}")
+        _check(before, proposed if options.configure else current, options)
+        if options.is_dry:
+            echo("The import can start. This was a dry run, so nothing was changed.")
+            return
+        if options.configure and proposed != current:
+            target.configure(proposed)
+            echo("The proposed settings are in force.")
+        elif proposed.policy != current.policy:
+            echo(f"The policy stays {current.policy}. `--configure` sets the proposed one.")
+        _copy(source, writer, before)
+    started = time.monotonic()
+    after = survey(source, target.snapshot(), limits, "Comparing")
+    for line in differences(after, with_missing=True):
+        echo(line)
+    if after.missing or after.different or _skipped(after) > _skipped(before):
+        raise ClusterError(
+            "The two sides differ, because a program has written to one of them. Stop all writers, then repeat the "
+            "command with --replace."
+        )
+    echo(f"Compared {counted(after.keys.total())} in {time.monotonic() - started:.0f} s. All are equal.")
+
+
+def _size_limits(writer: Writer) -> SizeLimits:
+    values = writer.parameters(b"mufakat-*")
+    try:
+        return SizeLimits(*(int(values[f"mufakat-{name}-bytes-max"]) for name in ("key", "value", "command")))
+    except KeyError:
+        raise ClusterError("The cache nodes run a release without `RESTORE`. Upgrade them first.") from None
+
+
+def _check(found: Survey, capacity: Capacity, options: Options) -> None:
+    """Raises an error that names all reasons against the import, if there are any."""
+    problems = []
+    if not capacity.holds(found.usage):
+        problems.append("The data does not fit. Add --configure if the nodes have the RAM for the proposal.")
+    if found.unsupported and not options.skip_unsupported:
+        problems.append("Some data cannot be stored. Add --skip-unsupported to go on without it.")
+    if found.different and not options.replace:
+        problems.append("Some keys have another value in the cluster. Add --replace to overwrite them.")
+    if problems:
+        raise Conflict(" ".join([*problems, "Nothing was changed."]))
+
+
+def _copy(source: Source, writer: Writer, found: Survey) -> None:
+    started, count = time.monotonic(), 0
+    for record in records_with_progress(source, "Copying") if found.missing or found.different else ():
+        if isinstance(record, Record):
+            name = name_in(record.database, record.key)
+            if name in found.missing or name in found.different:
+                writer.write(record, replace=name in found.different)
+                count += 1
+    writer.finish()
+    echo(f"Copied {counted(count)} in {time.monotonic() - started:.0f} s.")
+
+
+def _skipped(found: Survey) -> int:
+    return sum(map(len, found.unsupported.values()))

@@ -1,0 +1,1 @@
+"""Tests of the manual that need no cluster."""

@@ -1,0 +1,237 @@
+"""Tests that `mufakat doctor` finds each kind of problem, and reports no problem for a healthy cluster."""
+
+import copy
+import json
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from mufakat_cli.commands import DATA
+from mufakat_cli.connection import ConnectionInfo
+from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
+from mufakat_cli.site import NoResponse, Site
+from mufakat_server.raft.joining import JoinRequest, _other_disk
+from tests.library.scripted import scripted
+from tests.raft.storage.builders import segments
+from tests.raft.storage.test_dump import filled
+from tests.services.base.test_versions import write_raised
+from tests.services.operations.test_overload import overloaded
+from tests.services.releases import NEXT
+
+NODES = ("a", "b", "c")
+LOCAL = ("http://127.0.0.1:8000",)
+
+Answers = dict[str, dict[str, Any] | NoResponse]
+
+
+def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
+    """Returns the status of a healthy node."""
+    members = {"voters": voters, "learners": (), "connected": voters}
+    group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
+    fields = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
+    disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}
+    return {**fields, "authentication": False, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
+
+
+def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
+    return {"now": now, "groups": {"lock": {"elections": [{"term": each, "began_at": now} for each in range(count)]}}}
+
+
+def findings(
+    *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0, ready: int = 6,
+    holds: int = 79, dead_elsewhere: int = 0,
+    addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | NoResponse,
+) -> str:  # fmt: skip
+    """Returns the findings for a cluster that is healthy except for the given changes."""
+    answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
+    queue = {"queue": "jobs", "dead": dead, "ready": ready, "in_flight": 1, "delayed": 0, "bytes": 300}
+    queue["settings"] = {"max_messages": 10, "max_bytes": 1_000, "dead_letter_queue": "failed"}
+    queue["dead_elsewhere"] = dead_elsewhere
+    limits = {"a": {"groups": {"lock": {"holds_max": {"used": holds, "value": 100}}}}, "b": AWAY}
+    found = findings_of(answers, elected or {"a": elections()}, [queue], addresses, groups, limits)
+    return "\n".join(each.what for each in found)
+
+
+def test_healthy_cluster_has_no_findings():
+    assert "" == findings()
+
+
+def test_overloaded_nodes_share_one_finding_which_explains_the_elections():
+    answers: Answers = {"a": status(**overloaded(4000)), "b": status(**overloaded(9000)), "c": status()}
+
+    host, elected = findings_of(answers, {"a": elections(count=ELECTIONS_MANY)}, [], LOCAL, ("lock",))
+
+    assert host.what == (
+        "b: this host is overloaded. The node paused 18 times in the last 60 s, for 15% of the time. The longest "
+        "pause took 500 ms. The node was not running for most of the pauses. Also affected: a."
+    )
+    assert elected.advice.startswith("The pauses of a, b are a likely cause.")
+
+
+AWAY = NoResponse("does not respond")
+LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
+WIPED = copy.deepcopy(LEADERLESS)
+WIPED["groups"]["lock"]["last_index"] = 0
+DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"}}
+
+
+@pytest.mark.parametrize(
+    ("site", "what"),
+    [
+        ({"c": AWAY}, "c does not respond."),
+        ({"a": LEADERLESS, "b": AWAY, "c": AWAY}, "`lock` rejects all requests: 1 of 3 nodes are running"),
+        ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` rejects all requests: b, c lost the stored data"),
+        ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` rejects all requests: b lost the stored data"),
+        ({"default": DAMAGED}, "`lock` rejects all requests: a, b, c lost the stored data"),
+        ({"groups": ("lock", "queue")}, "`queue` rejects all requests: none of its nodes responds."),
+        ({"default": LEADERLESS}, "`lock` has no leader"),
+        # The node is waiting to join, and knows no members yet.
+        ({"default": status(None, (), not_ready={"lock": "no leader is known"})}, "`lock` has no leader"),
+        ({"b": status(not_ready={"lock": "5000 entries behind"})}, "b is not ready for `lock`: 5000 entries behind."),
+        ({"b": status(disk={"free_bytes": 1 << 20, "total_bytes": 100 << 30})}, "The disk of b is nearly full"),
+        ({"b": status(certificates={"peers": 90_000.0})}, "certificate that b presents to peers expires in 1 d 1 h."),
+        ({"default": status(voters=("a",))}, "a is the only voter of `lock`"),
+        ({"addresses": ("http://10.0.0.7:8000",)}, "Anyone who can reach http://10.0.0.7:8000 has full access"),
+        ({"b": status(version="1.1")}, "different releases: 1.0 on a, c; 1.1 on b."),
+        ({"elected": {"a": elections(count=ELECTIONS_MANY)}}, f"`lock` had {ELECTIONS_MANY} elections"),
+        ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "clock of b is 1 min ahead of the clock of a."),
+        ({"ready": 7}, "The queue `jobs` uses 8 of 10 (limit `max_messages`)."),
+        ({"holds": 80}, "`lock` uses 80 of 100 (limit `holds_max`)."),
+        ({"dead_elsewhere": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters in `failed`"),
+        ({"dead": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_each_problem_is_reported(site, what):
+    assert what in findings(**site)
+
+
+def test_removed_node_that_is_stopped_is_no_problem():
+    assert "" == findings(old=AWAY)
+    assert "old does not respond" in findings(old=AWAY, groups=("lock", "queue"))
+
+
+def test_one_ready_node_proves_that_its_group_works():
+    """The other nodes may be running an older release without the WebSocket API."""
+    assert "b does not respond.\nc does not respond." == findings(b=AWAY, c=AWAY)
+
+
+@pytest.mark.parametrize(
+    ("d", "what"),
+    [
+        (NoResponse("is not at its address: x responds there"), "d is not at its address: x responds there."),
+        (status(), "d is not connected to the leader of `lock`."),
+    ],
+)
+def test_member_that_never_joined_gets_advice_on_removal(d, what):
+    """The member was added with the address of another cluster's node, or it has a different secret."""
+    leader = status()
+    leader["groups"]["lock"] |= {"role_name": "leader", "learners": ("d",)}
+
+    (found,) = findings_of({"a": leader, "b": status(), "c": status(), "d": d}, {}, [], LOCAL, ["lock"])
+
+    assert found.what == what
+    assert "If h:8 is not its address: `mufakat member remove d`, then `mufakat member add d " in found.advice
+
+
+def test_wiped_node_gets_no_advice_to_wait():
+    """The reason already contains the advice, and is reported once for all groups."""
+    why = _other_disk(JoinRequest("b", "b2", "h:2"))
+    well, wiped = status(), status(not_ready={"lock": why, "queue": why})
+    for each in (well, wiped):
+        each["groups"]["queue"] = each["groups"]["lock"]
+
+    (found,) = findings_of({"a": well, "b": wiped}, {}, [], LOCAL, ["lock", "queue"])
+
+    assert found.what.startswith("b is not ready for `lock`, `queue`: its data directory is not the one")
+    assert "`mufakat member remove b`" in found.what
+    assert found.advice == ""
+
+
+TOO_NEW = status(groups={}, too_new={"lock": "a release that supports log version 9"}, not_ready={"lock": "too new"})
+#: The same state, as the release `34a1b20` reports it.
+PROBLEM = "/data/lock: entry 3 begins version 9 of the group's log, and this release knows version 7"
+TOO_NEW_EARLIER = status(
+    groups={},
+    refused={"lock": PROBLEM},
+    not_ready={"lock": f"this node takes no part: {PROBLEM}; start the version that wrote it, or a newer one"},
+)
+
+
+@pytest.mark.parametrize("old", [TOO_NEW, TOO_NEW_EARLIER], ids=["this release", "34a1b20"])
+@pytest.mark.parametrize(
+    ("count", "what"),
+    [
+        (1, "a runs a release that is too old for its data of `lock`."),
+        (2, "a, b run a release that is too old for their data of `lock`. All requests to `lock` are rejected."),
+        (3, "a, b, c run a release that is too old for their data of `lock`. All requests to `lock` are rejected."),
+    ],
+    ids=["one", "a majority", "all"],
+)
+def test_nodes_that_are_too_old_get_only_the_advice_to_upgrade(old, count, what):
+    """Advice to remove a member, to recover or to wait for an election would be wrong."""
+    leader = status("c")
+    leader["groups"]["lock"] |= {"role_name": "leader", "connected": ("b",)}
+    nodes = {"a": old, "b": status("c"), "c": leader if count == 1 else LEADERLESS}
+
+    (found,) = findings_of(nodes | dict.fromkeys(NODES[:count], old), {}, [], LOCAL, ["lock"])
+
+    assert found.what == what
+    assert found.advice.startswith("The data needs no repair. Install a release that supports log version 9, then ")
+    assert found.advice.endswith("The other nodes run 1.0.") == (count < 3)
+
+
+def test_all_expiring_certificates_are_one_finding_that_names_the_command():
+    nodes = {node: status(certificates={"clients": 90_000.0, "peers": 200_000.0}) for node in NODES}
+
+    (found,) = findings_of(nodes, {}, [], LOCAL, ["lock"])
+
+    assert found.what == (
+        "The certificates that a, b, c present to clients and peers must be renewed: the first expires in 1 d 1 h."
+    )
+    assert "`mufakat certs`" in found.advice
+
+
+async def test_other_node_at_a_members_address_is_detected():
+    async with scripted(node_status=status()) as (_, node):
+        node.nodes = ["n", "d"]
+        async with Site(ConnectionInfo((node.address,), None)) as site:
+            (answers,) = await site.ask_all("node.status")
+
+    assert answers["d"] == NoResponse("is not at its address: n responds there")
+    assert isinstance(answers["n"], dict)
+
+
+def test_doctor_exits_with_1_if_it_finds_a_problem(cli):
+    done = cli("doctor", "--json")
+
+    assert 1 == done.exit_code
+    found = [each["what"] for each in json.loads(done.stdout)["findings"]]
+    assert "node1 is the only voter of `lock`, `queue`, `cache`: if its disk fails, all data is lost." in found
+
+
+def test_doctor_checks_a_data_directory(tmp_path):
+    for group in ("lock", "queue"):
+        filled(tmp_path / group)
+    well = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path)])
+    content = bytearray(segments(tmp_path / "queue")[0].read_bytes())
+    content[900] ^= 1
+    segments(tmp_path / "queue")[0].write_bytes(content)
+
+    damaged = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path)])
+    missing = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path / "none")])
+
+    assert (0, 1, 2) == (well.exit_code, damaged.exit_code, missing.exit_code), well.output
+    assert damaged.stdout.startswith(f"- {tmp_path}/queue is damaged: ") and "mufakat repair" in damaged.stdout
+    assert 1 == missing.stderr.count("\n")
+
+
+@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
+def test_doctor_finds_a_later_log_version_in_a_data_directory(tmp_path, snapshot):
+    write_raised(tmp_path / "lock", snapshot=snapshot)
+
+    done = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path)])
+
+    assert 1 == done.exit_code
+    assert f"The data needs no repair. Install a release that supports log version {NEXT}." in done.stdout

@@ -1,0 +1,212 @@
+"""Tests `mufakat lock run`, which runs a command only while a lock is held."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from subprocess import PIPE
+from typing import Any
+
+import pytest
+
+import mufakat.sync
+from mufakat_cli.guard import guard
+from mufakat_cli.lock import running as commands
+from tests.cluster.tools import wait_until
+from tests.library.adapters import MUFAKAT
+
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment")]
+
+#: The CLI with a shorter grace period between a lost lock and SIGKILL.
+IMPATIENT = (
+    sys.executable,
+    "-c",
+    "from mufakat_cli import entry, running; running.KILL_SECONDS = 0.1; entry.main()",
+)
+#: The CLI on a pseudo-terminal that the test controls. It prints each signal that it forwards.
+AT_A_TERMINAL = (
+    sys.executable,
+    "-c",
+    "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))",
+    sys.executable,
+    "-c",
+    "from mufakat_cli import entry; from mufakat_cli.guard.guarded import Guarded; send = Guarded.send_signal\n"
+    "Guarded.send_signal = lambda self, number: (print('hands on', number.name, flush=True), send(self, number))\n"
+    "entry.main()",
+)
+#: Waits for Ctrl-C, then sends SIGTERM to its parent and waits for the next signal.
+INTERRUPTED = """
+import os, signal
+watched = {signal.SIGINT, signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+print("ready", flush=True)
+assert signal.sigwait(watched) == signal.SIGINT
+os.kill(os.getppid(), signal.SIGTERM)
+signal.sigwait(watched)
+"""
+
+
+@contextmanager
+def running(*arguments: str, program: Sequence[str] = (MUFAKAT,)) -> Iterator[subprocess.Popen[str]]:
+    """Starts `mufakat lock run` with these arguments, and terminates it when the block ends."""
+    words = [*program, "lock", "run", *arguments]
+    with subprocess.Popen(words, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True, start_new_session=True) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+            process.wait(timeout=30)
+
+
+def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
+    """Waits for the process, and returns its exit code, standard output and standard error."""
+    out, err = process.communicate(timeout=30)
+    return process.returncode, out, err
+
+
+def run(*arguments: str) -> tuple[int, str, str]:
+    with running(*arguments) as process:
+        return ended(process)
+
+
+def line(process: subprocess.Popen[str]) -> str:
+    return process.stdout.readline().strip()
+
+
+def type_in(process: subprocess.Popen[str], keys: str) -> None:
+    process.stdin.write(keys)
+    process.stdin.flush()
+
+
+def ask(operation: str, key: str) -> dict[str, Any]:
+    with mufakat.sync.connect(os.environ["MUFAKAT_NODES"]) as client:
+        return client.ask(f"lock.{operation}", {"key": key}, changes=operation != "status")
+
+
+def is_gone(pid: int) -> bool:
+    """Returns True if the process has exited, even if it is still a zombie."""
+    shown = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False).stdout
+    return not shown.strip() or shown.startswith("Z")
+
+
+@pytest.mark.nightly
+def test_waiting_for_a_lock_prints_a_hint_on_a_terminal(cli):
+    cli("lock", "acquire", "taken")
+
+    with running("--wait", "3", "taken", "--", "true", program=AT_A_TERMINAL) as process:
+        assert "Waiting for `taken`: `mufakat lock status taken` shows the holder." == line(process)
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        (("sh", "-c", "exit 7"), 7),
+        pytest.param(("sh", "-c", "kill -KILL $$"), 137, marks=pytest.mark.long),
+        pytest.param(("/",), 126, marks=pytest.mark.long),
+        pytest.param(("there-is-no-such-command",), 127, marks=pytest.mark.long),
+    ],
+)
+def test_exit_code_tells_how_the_command_ended(command, code):
+    """The codes are those of a shell. Only a command that cannot be started causes a message."""
+    exit_code, out, err = run("a", "--", *command)
+
+    assert (code, "", code in (126, 127)) == (exit_code, out, bool(err))
+
+
+def test_a_command_runs_while_its_lock_is_held():
+    """The command gets its token and its own `--` argument. A second `lock run` reports the holder."""
+    with running("b", "--", "sh", "-c", 'echo "$MUFAKAT_LOCK_TOKEN $*"; cat', "sh", "--", "x") as first:
+        printed = line(first)
+        (holder,) = ask("status", "b")["holders"]
+        code, out, err = run("--wait", "0", "b", "--", "echo", "never")
+        assert (0, "", "") == ended(first)
+
+    assert f"{holder['token']} -- x" == printed
+    assert (124, "") == (code, out)
+    assert f"held by {holder['owner']}" in err
+    assert not ask("status", "b")["held"]
+
+
+def test_lost_lock_ends_the_command_and_its_children():
+    """Terminating only the shell would leave its current child running."""
+    with running("--ttl", "1", "d", "--", "sh", "-c", "sleep 1000 & echo $!; wait") as process:
+        step = int(line(process))
+        ask("force_release", "d")
+        code, _, err = ended(process)
+
+    assert (123, "The lock `d` was lost before the command finished; another owner may hold it.\n") == (code, err)
+    wait_until(lambda: is_gone(step))
+
+
+@pytest.mark.long
+def test_command_that_ignores_sigterm_is_killed():
+    stubborn = 'trap "echo no" TERM; echo ready; while :; do sleep 0.01; done'
+    with running("--ttl", "1", "e", "--", "sh", "-c", stubborn, program=IMPATIENT) as process:
+        line(process)
+        ask("force_release", "e")
+        code, out, _ = ended(process)
+
+    assert (123, "no\n") == (code, out)
+
+
+@pytest.mark.parametrize(
+    "number",
+    [signal.SIGTERM, *(pytest.param(each, marks=pytest.mark.nightly) for each in (signal.SIGINT, signal.SIGHUP))],
+)
+def test_signals_are_forwarded_to_the_command(number):
+    """The command decides how to react, and the lock is held until it exits."""
+    command = f'trap "echo told; exit 5" {number.name[3:]}; echo ready; while :; do sleep 0.01; done'
+    with running("f", "--", "sh", "-c", command) as process:
+        line(process)
+        process.send_signal(number)
+
+        assert (5, "told\n") == ended(process)[:2]
+
+
+@pytest.mark.long
+def test_a_signal_ends_the_wait_for_a_lock():
+    """The waiter is removed, so the lock is not granted later."""
+    with running("g", "--", "sh", "-c", "echo; cat") as first:
+        line(first)
+        with running("g", "--", "echo", "never") as second:
+            wait_until(lambda: ask("status", "g")["waiters"])
+            second.send_signal(signal.SIGINT)
+
+            assert (130, "", "") == ended(second)
+        assert [] == ask("status", "g")["waiters"]
+
+
+@pytest.mark.long
+def test_ctrl_c_reaches_a_command_once():
+    """The terminal signals both processes. Many programs abort their graceful shutdown on a second SIGINT."""
+    with running("h", "--", sys.executable, "-c", INTERRUPTED, program=AT_A_TERMINAL) as process:
+        assert "ready" == line(process)
+        type_in(process, "\x03")
+
+        assert line(process).endswith("hands on SIGTERM")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("ends", "printed"), [("exit 0", ""), ("exit 7", "works\n"), ("kill -KILL $PPID; cat", "works\n")]
+)
+def test_waiter_runs_the_job_only_if_the_first_attempt_fails(key, ends, printed):
+    """If the first host dies, the waiter starts after `--ttl`. A skip prints nothing, so cron sends no mail."""
+    with running("--once", "day", "--ttl", "1", key, "--", "sh", "-c", f"read go; {ends}") as first:
+        wait_until(lambda: ask("status", key)["held"])
+        with running("--once", "day", key, "--", "echo", "works") as second:
+            wait_until(lambda: ask("status", key)["waiters"])
+            type_in(first, "go\n")
+
+            assert (0, printed, "") == ended(second)
+
+
+def test_help_lists_every_exit_code(cli):
+    """docs/cli.md refers readers to this help text."""
+    shown = cli("lock", "run", "--help").stdout
+    codes = {commands.LOST, commands.NOT_FREE, commands.NOT_ASKED, guard.NOT_EXECUTABLE, guard.NOT_FOUND, 2}
+
+    assert codes == set(map(int, re.findall(r"^ +(\d+)  ", shown, re.MULTILINE)))

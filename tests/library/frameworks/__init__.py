@@ -1,0 +1,1 @@
+"""Tests of the adapters for Celery, taskiq and dogpile.cache."""

@@ -1,0 +1,260 @@
+"""Tests the installed packages, in an application that has its own packages named `common`, `raft` and `services`.
+
+The build moves the packages (`server_wheel.py`), so code that depends on a path can work in a clone and fail here.
+The tests build and check the packages with the code of `make release`.
+"""
+
+import os
+import re
+import sys
+import sysconfig
+from collections.abc import Iterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+from click.testing import CliRunner
+from redis import Redis
+
+from mufakat_cli import COMMANDS
+from mufakat_server.services.base.version import VERSION
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.tools.launcher.topology import REDIS_PORT
+from mufakat_server.services.tools.offline.restore import load_backup
+from release.cluster import Cluster, check_client, check_nodes, running_cluster
+from release.commands import ReleaseError, run
+from release.licences import installed as dependencies_in
+from release.packages import LIBRARY, SERVER, build
+from release.steps import make_packages
+from server_wheel import FILES, OURS, PACKAGE
+from tests.packaging.test_versions import ROOT, make_clone, version_of
+from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
+from tests.sqs_clients.work import client_of
+
+pytestmark = pytest.mark.cluster
+
+TOOLS = Path(sys.executable).parent
+#: Many CI servers put the working directory on the import path.
+HERE = {"PYTHONPATH": "."}
+
+#: The sample application's tests. They use a real cluster and a simulated cluster.
+TEST = """
+import asyncio
+import time
+
+import mufakat
+import mufakat.sync
+import mufakat.testing
+
+import common, raft, services
+
+
+def test_with_a_real_cluster():
+    with mufakat.testing.cluster(nodes=1) as nodes, mufakat.sync.connect(nodes.addresses) as client:
+        client.queue("mail").send("hello")
+
+
+def test_a_simulated_one_skips_a_day():
+    async def story(addresses):
+        async with mufakat.connect(addresses) as client:
+            await client.queue("mail").send("hello", delay=86_400)
+            # A day takes about a second of processor time if it is skipped, and hours if it is not.
+            until = time.process_time() + 30
+            for _ in range(24 * 6):
+                assert time.process_time() < until, "time is not skipped"
+                await asyncio.sleep(600)
+            message = await client.queue("mail").take(wait=5)
+            await message.ack()
+            return message.payload
+
+    with mufakat.testing.simulated_cluster() as nodes:
+        assert "hello" == nodes.run(story(nodes.addresses))
+
+
+def test_the_earlier_name_of_the_simulated_world():
+    # This application has `services` itself, and so uses the name as it is installed.
+    from mufakat_server.services.world.world import mufakat_world
+"""
+
+#: Imports the modules that its arguments name, and prints the names of all loaded modules of the server.
+LOADED = """
+import importlib, sys
+
+for name in sys.argv[1:]:
+    importlib.import_module(name)
+ours = ("mufakat_server", "common", "raft", "services")
+print(*sorted(module.__name__ for name, module in sys.modules.items() if name.partition(".")[0] in ours))
+"""
+
+
+@pytest.fixture(scope="module")
+def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    sources = (*FILES, *OURS, LIBRARY.folder, "server_wheel.py", "MANIFEST.in", "requirements")
+    return make_clone(tmp_path_factory.mktemp("clone"), *sources)
+
+
+@pytest.fixture(scope="module")
+def wheels(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    """Returns the wheels of the server and the library. `build` checks their version and that no file is missing."""
+    folder = tmp_path_factory.mktemp("wheels")
+    return [build(project, clone, version_of(clone), folder)[0] for project in (SERVER, LIBRARY)]
+
+
+def make_application(folder: Path) -> Path:
+    for name in OURS:
+        (folder / name).mkdir()
+        (folder / name / "__init__.py").write_text("")
+    return folder
+
+
+def install(folder: Path, *packages: str | Path, by: str = "uv", is_locked: bool = True) -> Path:
+    """Creates a virtual environment. It gets the locked versions, so that third-party releases do not break tests."""
+    run(sys.executable, "-m", "venv", "--without-pip", folder, cwd=ROOT)
+    pinned = re.findall(r"^[\w.-]+==[^\\\n]+", (ROOT / "requirements" / "dev.txt").read_text("utf-8"), re.MULTILINE)
+    (folder / "pinned.txt").write_text("\n".join(pinned if is_locked else ()))
+    python = ("--python", folder / "bin" / "python")
+    command = (TOOLS / "uv", "pip", "install", *python) if by == "uv" else (TOOLS / "pip", *python, "install")
+    run(*command, "--quiet", "--constraint", "pinned.txt", *packages, cwd=folder)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def library(wheels: list[Path], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Returns an environment with only the library and its declared dependencies."""
+    return install(tmp_path_factory.mktemp("library"), wheels[1])
+
+
+@pytest.fixture(scope="module")
+def both(wheels: list[Path], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return install(tmp_path_factory.mktemp("both"), wheels[1], f"{wheels[0]}[certs,world]", "pytest")
+
+
+@pytest.fixture(scope="module")
+def cluster(both: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    application = make_application(tmp_path_factory.mktemp("application"))
+    with running_cluster([both / "bin" / "mufakat"], application, **HERE) as running:
+        yield running
+
+
+@pytest.mark.nightly
+def test_each_package_of_a_release_installs_and_works_alone(clone, tmp_path):
+    make_packages(clone, version_of(clone), tmp_path, tmp_path)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("way", ["pip from git", "uv from git", "uv with the oldest allowed dependencies"])
+def test_server_and_library_each_install_with_one_command(way, clone, wheels, tmp_path):
+    url, is_git = f"git+{clone.as_uri()}", way.endswith("git")
+    options = () if is_git else ("--resolution", "lowest-direct")
+    server, library = (
+        install(tmp_path / str(number), *options, package, by=way.split()[0], is_locked=is_git)
+        for number, package in enumerate((url, f"{url}#subdirectory={LIBRARY.folder}") if is_git else wheels)
+    )
+
+    with running_cluster([server / "bin" / "mufakat"], make_application(tmp_path), **HERE) as cluster:
+        run(server / "bin" / "mufakat", "lock", "acquire", "A", cwd=tmp_path, **HERE)
+        check_nodes(cluster, clone, version_of(clone))
+        check_client(cluster, library, version_of(clone))
+
+
+@pytest.mark.nightly
+def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
+    """`uv run mufakat` creates this kind of installation."""
+    mufakat = install(tmp_path, "--editable", clone) / "bin" / "mufakat"
+
+    assert "mufakat-server, version" in run(mufakat, "--version", cwd=tmp_path)
+
+
+@pytest.mark.long
+def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, library, both):
+    check_nodes(cluster, clone, version_of(clone))
+    check_client(cluster, library, version_of(clone))
+    assert "aiohttp" in [each.name for each in dependencies_in(both)]
+
+
+@pytest.mark.long
+def test_modules_have_the_same_names_in_a_wheel_an_editable_install_and_a_clone(both, tmp_path):
+    """The server must not import the application's `common`, `raft` and `services`."""
+    paths = (path.relative_to(ROOT).with_suffix("") for name in OURS for path in (ROOT / name).rglob("*.py"))
+    names = (".".join((PACKAGE, *path.parts)) for path in paths if path.name != "__main__")
+    modules = sorted([PACKAGE, *(name.removesuffix(".__init__") for name in names)])
+    make_application(tmp_path)
+
+    for scripts, folder in ((both / "bin", tmp_path), (TOOLS, tmp_path), (TOOLS, ROOT)):
+        assert modules == run(scripts / "python", "-c", LOADED, *modules, cwd=folder).split()
+
+
+@pytest.mark.long
+def test_the_command_has_the_subcommands_of_the_installed_packages(library, both):
+    """Neither the library nor its dependencies may emit a warning. A server command hints at the missing server."""
+    strict = (library / "bin" / "python", "-W", "error")
+    assert run(*strict, "-c", "import mufakat, mufakat.sync; print(mufakat.connect('a:1').name)", cwd=library)
+    assert "--ttl" in run(*strict, "bin/mufakat", "lock", "run", "--help", cwd=library)
+    assert "lock  " in run("bin/mufakat", "--help", cwd=library)
+    with pytest.raises(ReleaseError, match=r"(?s)exit code 2:.*`up`.*mufakat-server.*pip install \."):
+        run("bin/mufakat", "up", cwd=library)
+
+    printed = run("bin/mufakat", "--help", cwd=both) + "\n" + run("bin/mufakat", "--version", cwd=both)
+    assert {*main.commands, *COMMANDS} == set(re.findall(r"^  ([a-z][a-z-]+)  ", printed, re.MULTILINE))
+    assert ["mufakat", "mufakat-server"] == re.findall(r"^(.*), version \d", printed, re.MULTILINE)
+    assert f"mufakat, version {VERSION}\n" == CliRunner().invoke(main, ["--version"], prog_name="mufakat").output
+
+
+@pytest.mark.nightly
+def test_the_public_api_of_the_library_is_fully_typed(wheels, tmp_path):
+    """The type checker uses the first Python on PATH. It sees the wheel and the frameworks of the optional extras."""
+    (site,) = install(tmp_path, wheels[1]).glob("lib/*/site-packages")
+    (site / "frameworks.pth").write_text(sysconfig.get_path("purelib"))
+    command = (TOOLS / "basedpyright", "--verifytypes", "mufakat", "--ignoreexternal")
+
+    assert "completeness score: 100%" in run(*command, cwd=ROOT, PATH=f"{tmp_path / 'bin'}:{os.environ['PATH']}")
+
+
+@pytest.mark.long
+async def test_an_installed_node_serves_the_stream_sqs_and_metrics(cluster):
+    """A broken stream would otherwise go unnoticed, because the library falls back to plain HTTP."""
+    async with aiohttp.ClientSession() as session, session.ws_connect(f"{cluster.address}/stream") as socket:
+        await socket.receive_json()
+        await socket.send_json([[1, "lock.status", {"key": "free"}]])
+        [(request, status, answer)] = await socket.receive_json()
+    sqs = client_of(cluster.ports[0])
+    url = sqs.create_queue(QueueName="letters")["QueueUrl"]
+    sqs.send_message(QueueUrl=url, MessageBody="hello")
+
+    assert (1, 200, False) == (request, status, answer["held"])
+    assert ["hello"] == [each["Body"] for each in sqs.receive_message(QueueUrl=url, WaitTimeSeconds=10)["Messages"]]
+    assert b'mufakat_limit{group="lock",limit="holds_max"}' in cluster.get("/metrics")
+
+
+@pytest.mark.long
+def test_django_redis_can_use_scripts_on_an_installed_cluster(cluster):
+    """The server's wheel must include all files and dependencies that scripts need."""
+    check_django_redis([REDIS_PORT + cluster.offset + node for node in range(3)], lambda: None)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("language", ["node", "go", "java"])
+def test_rate_limiters_can_use_scripts_on_an_installed_cluster(language, cluster, tmp_path):
+    ports = [REDIS_PORT + cluster.offset + node for node in range(3)]
+    Redis(port=ports[0]).flushall()
+
+    check_limits(make_limiter(language, tmp_path / language), ports, lambda: None)
+
+
+@pytest.mark.long
+def test_the_installed_command_writes_a_backup_and_restores_it(both, cluster, tmp_path):
+    mufakat, backup, data = both / "bin" / "mufakat", tmp_path / "lock.backup", tmp_path / "node1"
+    run(mufakat, "lock", "acquire", "backed-up", cwd=cluster.folder, **HERE)
+
+    run(mufakat, "backup", "--group", "lock", backup, cwd=cluster.folder, **HERE)
+    run(mufakat, "restore", "--data-dir", data, "--cluster", "node1=127.0.0.1:9", backup, cwd=tmp_path)
+    run(mufakat, "backup", "--data-dir", data, "--id", "node1", tmp_path / "restored.backup", cwd=tmp_path)
+
+    assert b"backed-up" in b"".join(load_backup(tmp_path / "restored.backup").chunks)
+
+
+@pytest.mark.nightly
+def test_an_application_can_use_the_installed_test_clusters(both, tmp_path):
+    (make_application(tmp_path) / "test_application.py").write_text(TEST)
+
+    assert "3 passed" in run(both / "bin" / "pytest", "-q", "--rootdir", tmp_path, tmp_path, cwd=tmp_path, **HERE)

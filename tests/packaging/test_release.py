@@ -1,0 +1,117 @@
+"""Tests the rules of `make release` on a small repository. tests/packaging/test_installed.py tests its builds and
+checks."""
+
+import re
+import time
+from pathlib import Path
+
+import pytest
+from packaging.version import Version
+
+from release import image, licences, steps
+from release.commands import ReleaseError, run
+from release.numbering import PAGES, VERSION_FILE
+from release.report import write_checksums
+from release.repository import plan_release
+from tests.packaging.test_versions import ROOT, commit, make_clone, version_of
+
+ENTRIES = "\n### Fixed\n\n- A bug.\n\n## `a6f0564`\n\n- An old entry.\n"
+
+
+@pytest.fixture
+def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Returns a repository whose last release is 90.9.0. Its releases have one small artifact and need no engine."""
+
+    def make_artifacts(plan, source, base, artifacts):
+        (artifacts / "package").write_text(version_of(source))
+        write_checksums(artifacts)
+        return {"package": "checked"}
+
+    monkeypatch.setattr(steps, "make_artifacts", make_artifacts)
+    monkeypatch.setattr(steps, "SUITES", [("true",)])
+    monkeypatch.setattr(image, "choose_base", lambda plan: "base")
+    (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
+    run("git", "tag", "v90.9.0", cwd=make_clone(tmp_path, ".gitignore", VERSION_FILE, *PAGES))
+    return tmp_path
+
+
+def state_of(clone: Path) -> str:
+    """Returns the branches, the tags, the uncommitted changes and the output folders."""
+    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored; git diff", cwd=clone)
+
+
+@pytest.mark.parametrize(
+    ("version", "before", "reason"),
+    [
+        ("", "", "The version is missing. After 90.9.0, use VERSION=90.10.0, or 90.9.1"),
+        *((version, "", "not a semantic version") for version in ("91.0", "v91.0.0", "91.00.0")),
+        ("91.0.0-rc.1", "", "pre-release"),
+        ("90.9.0", "", "not higher"),
+        ("0.1.0", "git tag -d v90.9.0", "not higher"),
+        ("91.0.0", "touch new.py", "working tree has changes"),
+        ("91.0.0", "printf '## Unreleased\\n## 90.9.0\\n- Old.\\n' > CHANGELOG.md; git commit -am A", "no entries"),
+        ("91.0.0", "git checkout --detach", "detached"),
+        ("91.0.0", "mkdir -p dist/91.0.0", "already exists"),
+    ],
+)
+def test_a_wrong_request_is_refused(clone, version, before, reason):
+    run("sh", "-ec", before, cwd=clone)
+
+    with pytest.raises(ReleaseError, match=reason):
+        plan_release(clone, version, is_rehearsal=False)
+
+
+def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
+    steps.release(plan_release(clone, "90.10.0", is_rehearsal=False))
+
+    changelog = re.sub(r"\d{4}-\d\d-\d\d", "DATE", (clone / "CHANGELOG.md").read_text())
+    assert f"# Changelog\n\n## Unreleased\n\n## 90.10.0 - DATE\n{ENTRIES}" == changelog
+    assert "v90.10.0" == run("git", "describe", "--dirty", cwd=clone)
+    assert "90.10.0" == version_of(clone) == (clone / "dist/90.10.0/package").read_text()
+    assert all("The version is 90.10.0." in (clone / page).read_text() for page in PAGES)
+    assert "package: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
+    assert Version("90.10.0") < Version(commit(clone, int(time.time()) + 60)) < Version("90.10.1")
+
+
+def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch, capsys):
+    monkeypatch.setattr(steps, "SUITES", [("false",)])
+    before = state_of(clone)
+
+    for _ in range(2):
+        steps.release(plan_release(clone, "91.0.0", is_rehearsal=True))
+
+    assert f"{before}\n!! dist/" == state_of(clone)
+    assert ["91.0.0-rehearsal"] == [path.name for path in (clone / "dist").iterdir()]
+    assert "REHEARSAL" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("meanwhile", ["", "git commit --allow-empty -m B", "git tag v91.0.0", "echo B >> README.md"])
+def test_a_failed_release_leaves_the_repository_as_the_developer_left_it(clone, monkeypatch, meanwhile):
+    """Either a suite fails, or the developer's work in the meantime conflicts with the release commit."""
+    monkeypatch.setattr(steps, "SUITES", [("true" if meanwhile else "false",)])
+    plan = plan_release(clone, "91.0.0", is_rehearsal=False)
+    run("sh", "-ec", meanwhile, cwd=clone)
+    before = state_of(clone)
+
+    with pytest.raises(ReleaseError):
+        steps.release(plan)
+
+    assert (before, []) == (state_of(clone), list(clone.glob("dist/*")))
+
+
+@pytest.mark.parametrize("field", ["License-Expression: MIT AND GPL-3.0-only", "License: Ask us", "Summary: None"])
+def test_an_unknown_licence_stops_the_release(field, tmp_path):
+    folder = tmp_path / "lib/python3.11/site-packages/odd-1.0.dist-info"
+    folder.mkdir(parents=True)
+    (folder / "METADATA").write_text(f"Name: odd\nVersion: 1.0\n{field}\n")
+
+    with pytest.raises(ReleaseError, match=r"licence of odd 1\.0"):
+        licences.installed(tmp_path)
+
+
+def test_the_browser_libraries_have_known_licences_and_their_listed_versions():
+    """The file of htm does not state its version."""
+    folders = sorted((ROOT / licences.VENDOR).iterdir())
+
+    for library, folder in zip(licences.vendored(ROOT), folders, strict=True):
+        assert folder.name == "htm-preact" or any(library.version in path.read_text() for path in folder.glob("*.js"))

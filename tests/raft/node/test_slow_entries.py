@@ -1,0 +1,62 @@
+"""Tests that the time to apply each entry is measured and that slow entries are logged."""
+
+from collections import deque
+from types import SimpleNamespace
+
+import pytest
+from structlog.testing import capture_logs
+
+from mufakat_server.raft.applier import SLOW_SECONDS, Applier
+from mufakat_server.raft.core.types import Entry, EntryKind, SnapshotMeta
+from mufakat_server.services.base.node.slow_entries import log_slow_entry, time_entries
+from mufakat_server.services.base.replicated.envelope import encode_command, join_commands
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
+from mufakat_server.services.lock.replicated.commands import Acquire, Release
+from mufakat_server.services.lock.replicated.machine import LockMachine
+
+ACQUIRE, RELEASE = encode_command(Acquire("k", "a")), encode_command(Release("k", "a"))
+
+
+@pytest.mark.parametrize(
+    ("kind", "data", "named"),
+    [
+        (EntryKind.COMMAND, ACQUIRE, "acquire"),
+        (EntryKind.COMMAND, join_commands([ACQUIRE, RELEASE, RELEASE]), "1 acquire, 2 release"),
+        (EntryKind.NOOP, b"", "none: the cluster time advanced"),
+    ],
+)
+def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):
+    with capture_logs() as logged:
+        log_slow_entry("lock", Entry(7, 1, 1, kind, data), 0.1234)
+
+    (line,) = logged
+    assert (line["event"], line["index"], line["command"], line["ms"]) == (
+        "an entry took long to apply", 7, named, 123
+    )  # fmt: skip
+
+
+def test_each_entry_is_timed():
+    applier = Applier(ReplicatedMachine(LockMachine), start=SnapshotMeta())
+    times = [0.0, 0.25, 1.0, 1.0 + SLOW_SECONDS]
+    observed, slow = [], []
+    applier.stopwatch_s = iter(times).__next__
+    applier.observe_seconds = observed.append
+    applier.on_slow = lambda entry, seconds: slow.append((entry.index, seconds))
+
+    applier.apply(deque(Entry(index, 1, 1, EntryKind.COMMAND, ACQUIRE) for index in (1, 2)))
+
+    assert observed == pytest.approx([0.25, SLOW_SECONDS])
+    assert slow[0] == (1, 0.25)
+
+
+def test_slow_entries_are_not_logged_during_a_replay():
+    node = SimpleNamespace(group="lock", is_loading=True, applier=SimpleNamespace())
+    time_entries(node, float, float)
+    entry = Entry(1, 1, 1, EntryKind.COMMAND, ACQUIRE)
+
+    with capture_logs() as logged:
+        node.applier.on_slow(entry, 0.1)
+        node.is_loading = False
+        node.applier.on_slow(entry, 0.1)
+
+    assert [line["index"] for line in logged] == [1]

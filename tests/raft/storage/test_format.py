@@ -1,0 +1,58 @@
+"""Tests that the storage writes the same bytes as earlier releases. tests/released/data covers reading."""
+
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import EntryKind, HardState
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
+from tests.raft.storage.builders import (
+    SEGMENT_BYTES,
+    entry,
+    indexes,
+    meta,
+    recover,
+    segments,
+    take_snapshot,
+    write_of,
+)
+
+CHUNKS = (b"first chunk", b"", b"second chunk " * 20)
+DIGESTS = {
+    "": "564bcbe19373ea70018d1cb5733e939d35a7e4c80fa25ee032c5148458b0eeb6",
+    "g0006449c1d2e3f-9c0d1e77a1b2": "6d178672681e2a59885b8c122aba5b676fe9097fc5e9b8c43b9e9d445f5fd780",
+}
+
+
+@pytest.mark.parametrize("life", DIGESTS, ids=["format 1", "format 2"])
+def test_every_kind_of_record_and_file_has_a_stable_format(life: str, tmp_path: Path) -> None:
+    """A format change needs a new version number, and data of its release in tests/released/data."""
+    members = replace(meta(0).configuration, life=life)
+    places = [replace(meta(index), configuration=members) for index in (4, 9, 20)]
+    storage, _ = open_storage(tmp_path, segment_bytes=SEGMENT_BYTES, random=Random(1))
+    storage.write([Persist(HardState(1, "node1"), (entry(1, kind=EntryKind.NOOP, data=b""),))])
+    storage.write([write_of(2, 8, size=700)])
+    take_snapshot(storage, places[0], *CHUNKS)
+    storage.write([write_of(9, 14, size=700)])
+    take_snapshot(storage, places[1], *CHUNKS)
+    storage.compact(8)
+    storage.write([write_of(13, 13, term=2, hard_state=HardState(3, "node2"))])
+    storage.write([Persist(None, (entry(14, 3, b"node1,node2", EntryKind.CONFIGURATION),))])
+    storage.seal()
+    files = [path.read_bytes() for path in sorted(tmp_path.iterdir())]
+    storage.save_snapshot(places[2], [])
+    storage.write([Persist(None, (entry(21, 3, b"", EntryKind.ADVANCE),), places[2])])
+    storage.close()
+    files += [path.read_bytes() for path in sorted(tmp_path.iterdir())]
+    encoder = BackupEncoder(BackupHead(1_700_000_000_000, "lock", "node1", "0.1.0", "c-7f3a"), places[0])
+    files += [encoder.begin(), encoder.chunk(b"state"), encoder.end()]
+
+    assert sha256(repr(files).encode()).hexdigest() == DIGESTS[life]
+    assert segments(tmp_path)[-1].read_bytes()[8] == (2 if life else 1)
+    recovered = recover(tmp_path)
+    assert (recovered.snapshot, indexes(recovered)) == (places[2], [21])

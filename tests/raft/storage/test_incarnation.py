@@ -1,0 +1,88 @@
+"""Tests how the incarnation (the id of a data directory) and the group identity (`life`) are stored."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.storage import CorruptStorage, open_storage
+from mufakat_server.raft.storage.incarnation import (
+    INCARNATION_NAME,
+    LIFE_NAME,
+    load_life,
+    save_life,
+    take_incarnation,
+)
+from mufakat_server.raft.storage.record import MalformedBody, decode_meta, encode_meta
+from tests.raft.storage.builders import meta, segments
+
+LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"
+BARE = replace(meta(7), configuration=Configuration(("node1", "node2"), ("nœud",)))
+BOUND = replace(
+    BARE,
+    configuration=replace(
+        BARE.configuration,
+        addresses=(("node1", "127.0.0.1:8000"), ("nœud", "[::1]:8002")),
+        incarnations=(("node2", "f" * 32),),
+    ),
+)
+ALIVE = replace(BOUND, configuration=replace(BOUND.configuration, life=LIFE))
+AGREED = replace(ALIVE, configuration=replace(ALIVE.configuration, lease_ms=600))
+
+
+def open_and_take(directory: Path) -> str:
+    storage, recovered = open_storage(directory)
+    try:
+        return take_incarnation(directory, fresh=recovered.fresh)
+    finally:
+        storage.close()
+
+
+def test_a_directory_keeps_its_incarnation_as_long_as_it_has_its_log(tmp_path: Path) -> None:
+    """A node whose log was deleted has lost its votes, so it needs a new incarnation. A half-written temporary file
+    is ignored."""
+    (tmp_path / (INCARNATION_NAME + ".new")).write_bytes(b"12")
+    first = open_and_take(tmp_path)
+    again = open_and_take(tmp_path)
+    for segment in segments(tmp_path):
+        segment.unlink()
+
+    assert first == again != open_and_take(tmp_path)
+
+
+def test_directory_stores_its_group_identity(tmp_path: Path) -> None:
+    """The identity is available right after a start. It is ignored if the directory has no log."""
+    open_and_take(tmp_path)
+    before = load_life(tmp_path, fresh=False)
+
+    save_life(tmp_path, LIFE)
+
+    assert before == ""
+    assert load_life(tmp_path, fresh=False) == LIFE
+    assert load_life(tmp_path, fresh=True) == ""
+
+
+@pytest.mark.parametrize("content", [b"", b"\n", b"0" * 32, b"0 1\n", b"0" * 80 + b"\n"])
+def test_damaged_incarnation_or_identity_file_is_an_error(tmp_path: Path, content: bytes) -> None:
+    """With a new or empty value, the node would look like a wiped node or a node without a group identity."""
+    for name, read in ((INCARNATION_NAME, take_incarnation), (LIFE_NAME, load_life)):
+        (tmp_path / name).write_bytes(content)
+
+        with pytest.raises(CorruptStorage):
+            read(tmp_path, fresh=False)
+
+
+@pytest.mark.parametrize("whole", [SnapshotMeta(), BARE, BOUND, ALIVE, AGREED])
+def test_snapshot_metadata_round_trips_and_is_rejected_if_truncated(whole: SnapshotMeta) -> None:
+    """A follower learns the members and their addresses from a snapshot. A prefix is valid only if it is a complete
+    encoding without the optional fields."""
+    body = encode_meta(whole)
+
+    assert whole == decode_meta(body)
+    for length in range(len(body)):
+        if body[:length] not in [encode_meta(earlier) for earlier in (BARE, BOUND, ALIVE)]:
+            with pytest.raises(MalformedBody):
+                decode_meta(body[:length])
+    with pytest.raises(MalformedBody):
+        decode_meta(encode_meta(AGREED) + b"\0")

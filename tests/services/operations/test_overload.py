@@ -1,0 +1,75 @@
+"""Tests which cause a node finds for its pauses, with scripted clocks and counters."""
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from mufakat_server.common.system.cpu_pressure import SchedulerCounts, scheduler_counts
+from mufakat_server.services.base.node.environment import Environment
+from mufakat_server.services.base.node.event_loop_pauses import LoopPauses, RecentPauses
+from mufakat_server.services.operations.overload import overload_of
+
+
+def minute_with(
+    pauses_ms: list[int], *, usage: float = 0, working: float = 0, counts: tuple[int | None, ...] = ()
+) -> RecentPauses:
+    """`usage` and `working` are the shares of a processor that the node uses between and during the pauses."""
+    now_ms, cpu_ms = 0, 0.0
+    readings = iter((SchedulerCounts(0, 0), SchedulerCounts(*counts)))
+    environment = Environment(lambda: now_ms, cpu_s=lambda: cpu_ms / 1000, scheduler_counts=lambda: next(readings))
+    pauses = LoopPauses(environment, lambda seconds: None)
+    pauses.sample_scheduler()
+    for length_ms in pauses_ms:
+        now_ms, cpu_ms = now_ms + 250, cpu_ms + 250 * usage
+        pauses.measure_usage()
+        now_ms, cpu_ms = now_ms + 200 + length_ms, cpu_ms + 200 * usage + length_ms * working
+        pauses.on_pause(now_ms - length_ms, now_ms)
+    now_ms = max(now_ms, 60_000)
+    return pauses.recent()
+
+
+def overloaded(total_ms: int) -> dict[str, Any]:
+    """Returns the fields of `/status` on an overloaded host."""
+    pauses = minute_with([500] * (total_ms // 500))
+    return msgspec.to_builtins({"pauses": pauses, "overload": overload_of(pauses, ())})
+
+
+@pytest.mark.parametrize(
+    ("host", "cause", "evidence"),
+    [
+        ({"usage": 1}, "host", "was not running"),
+        ({"counts": (100, 2)}, "host", "was not running"),
+        ({"working": 0.9, "usage": 0.5, "counts": (9000, 0)}, "own_work", "computing for 90%"),
+        ({"working": 0.05, "counts": (9000, None)}, "processors", "waited 9 s"),
+        ({"working": 0.2, "counts": (9000, 70)}, "cpu_limit", "CPU limit 70 times"),
+    ],
+)
+def test_cause_follows_the_evidence(host, cause, evidence):
+    found = overload_of(minute_with([200] * 30, **host), ())
+
+    assert found.cause == cause and evidence in found.evidence
+    assert (found.problem == "this host is overloaded") == (cause != "own_work")
+
+
+@pytest.mark.parametrize("pauses_ms", [[], [30] * 50, [20_000, 20_000, 100], [3_600_000, 900, 500, 300, 100]])
+def test_jitter_and_single_sleeps_are_no_overload(pauses_ms):
+    assert overload_of(minute_with(pauses_ms), ()) is None
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "folder"),
+    [("0::/", "."), ("0::/a.slice/b", "a.slice/b"), ("3:cpuset:/\n2:cpu,cpuacct:/docker/1f\n0::/", "cpu,cpuacct")],
+)
+def test_scheduler_counters_are_read_for_both_versions_of_control_groups(tmp_path, cgroup, folder):
+    assert scheduler_counts(tmp_path) == (None, None)
+    files = {
+        "proc/self/schedstat": "900 7000000 3\n",
+        "proc/self/cgroup": cgroup,
+        f"sys/fs/cgroup/{folder}/cpu.stat": "nr_periods 50\nnr_throttled 12\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+
+    assert scheduler_counts(tmp_path) == (7, 12)

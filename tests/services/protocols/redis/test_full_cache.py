@@ -1,0 +1,179 @@
+"""Tests what Redis clients see of a full cache: the policies, their locks, and the reserve for workers."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.cache.replicated.policies import POLICIES
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.helpers import eventually
+from tests.monitoring import actions
+from tests.services.protocols.redis.tools import RedisClient, Refused
+
+
+async def configure(redis, client, policy, **limits):
+    redis.cluster.log.apply(SetLimits(tuple(limits.items())))
+    assert await client("CONFIG", "SET", "maxmemory-policy", policy) == "OK"
+
+
+async def write_pages(client):
+    for number in range(40):
+        await client("SETEX", f"page:{number}", 3600, "page")
+
+
+async def fill_with(client, words):
+    """Repeats a command with ever smaller values until it gets OOM. Replaces `#` by a number and `$` by the value."""
+    number = 0
+    for size in (20_000, 2_000, 200, 1):
+        reply = None
+        while not isinstance(reply, Refused):
+            number += 1
+            reply = await client(*words.replace("#", str(number)).replace("$", "x" * size).split())
+        assert reply.startswith("OOM")
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+async def test_all_nodes_report_the_policy_in_force(redis, client, other, policy):
+    await configure(redis, client, policy.upper(), bytes_max=5_000_000)
+
+    assert f"maxmemory:5000000\r\nmaxmemory_policy:{policy}\r\n".encode() in await other("INFO", "memory")
+    assert await other("CONFIG", "GET", "maxmemory-policy") == [b"maxmemory-policy", policy.encode()]
+
+
+async def test_unknown_policy_leaves_the_default_whose_name_symfony_accepts(client):
+    assert "must be one of" in await client("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+    assert b"maxmemory_policy:volatile-" in await client("INFO")
+
+
+@pytest.mark.parametrize(
+    ("policy", "kept"),
+    [
+        ("volatile-first", "string hash hash-ttl"),
+        ("noeviction", "string string-ttl hash hash-ttl"),
+        ("volatile-lru", "string hash"),
+        ("allkeys-lru", ""),
+    ],
+)
+async def test_policy_applies_to_the_keys_that_exist_already(redis, client, policy, kept):
+    await client.together(("INCR", "string"), ("SETEX", "string-ttl", 3600, 1), ("HSET", "hash", 1, 1))
+    await client.together(("HSET", "hash-ttl", 1, 1), ("EXPIRE", "hash-ttl", 3600))
+    await configure(redis, client, policy, lines_max=16)
+
+    await write_pages(client)
+
+    assert set(await client("KEYS", "[sh]*")) == set(kept.encode().split())
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+async def test_no_policy_evicts_a_lock(redis, client, policy):
+    await configure(redis, client, policy, lines_max=32)
+    await client.together(("MSETNX", "lock:many", 1), ("EXPIRE", "lock:many", 3600))
+    await client("SET", "lock:set", 1, "NX", "EX", 3600)
+    await client.together(("SETNX", "lock:pipeline", 1), ("EXPIRE", "lock:pipeline", 3600))
+    await client("SETNX", "lock:steps", 1)
+    await client("EXPIRE", "lock:steps", 3600)
+    for key, script in {
+        "lock:script": "if call('setnx', key, 1) == 1 then call('expire', key, 3600) end",
+        "lock:exists": "if call('exists', key) == 0 then call('set', key, 1, 'EX', 3600) end",
+        "lock:hash": "if call('exists', key) == 0 then call('hincrby', key, 'me', 1) call('expire', key, 3600) end",
+    }.items():
+        await client("EVAL", f"local call, key = redis.call, KEYS[1] {script}", 1, key)
+        await client("EXPIRE", key, 7200)
+
+    await write_pages(client)
+
+    assert len(await client("KEYS", "lock:*")) == 7
+
+
+@pytest.mark.parametrize("limits", [{"lines_max": 16}, {"bytes_max": 16_000}])
+async def test_default_policy_evicts_data_that_is_cached_with_setnx_and_expire(redis, client, limits):
+    await configure(redis, client, "volatile-first", **limits)
+
+    for key in range(40):
+        assert await client("SETNX", key, "x" * 500) == 1
+        assert await client("EXPIRE", key, 3600) == 1
+
+    assert [await client("RPUSH", "jobs", job) for job in "ab"] == [1, 2]
+
+
+async def test_rate_counter_and_page_from_setnx_are_no_locks(redis, client):
+    await configure(redis, client, "volatile-first", lines_max=16)
+    await client.together(("INCR", "a"), ("EXPIRE", "a", 3600), ("SETNX", "b", "x" * 2000), ("EXPIRE", "b", 3600))
+
+    await write_pages(client)
+
+    assert await client("EXISTS", "a", "b") == 0
+
+
+async def test_counter_is_pinned_with_a_renamed_collection_but_not_with_a_swapped_database(redis, client):
+    await client.together(("HSET", "new", 1, 1), ("SET", "plain", 1))
+    await client.together(("MULTI",), ("RENAME", "new", "live"), ("INCR", "id"), ("EXEC",))
+    await client("SWAPDB", 0, 1)
+
+    assert [redis.cluster.machine.is_pinned(f"\x101:{key}") for key in ("id", "plain")] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("policy", "filler"),
+    [
+        ("volatile-first", "RPUSH jobs $"),
+        ("volatile-first", "ZADD delayed 1 #$"),
+        ("volatile-lru", "XADD stream * field $"),
+        ("noeviction", "SET key:# $"),
+    ],
+)
+async def test_workers_start_and_take_jobs_while_producers_get_oom(redis, client, policy, filler):
+    await configure(redis, client, policy, bytes_max=200_000)
+    await client.together(("XGROUP", "CREATE", "stream", "g", 0, "MKSTREAM"), ("RPUSH", "jobs", "a", "b"))
+    await fill_with(client, filler)
+
+    for words in (
+        "SADD bindings worker", "SET mutex token NX EX 60", "LPUSH replies hello", "ZADD unacked 1 tag",
+        "XGROUP CREATECONSUMER stream g worker", "XREADGROUP GROUP g second STREAMS stream 0", "SETEX result 60 done",
+    ):  # fmt: skip
+        assert not isinstance(await client(*words.split()), Refused), words
+    await fill_with(client, "HSET record:# field $")
+    take = "redis.call('ltrim', 'jobs', 1, -1) return redis.call('rpush', 'mine', 'a')"
+
+    assert await client("EVAL", take, 0) == 1
+    assert (await client("RPUSH", "jobs", "c")).startswith("OOM")
+
+
+async def test_stream_read_without_count_returns_as_many_entries_as_the_reserve_can_record(redis, client):
+    await configure(redis, client, "noeviction", bytes_max=200_000)
+    await client("EVAL", "for _ = 1, 500 do redis.call('xadd', 'stream', '*', 'f', 1) end", 0)
+    await client("XGROUP", "CREATE", "stream", "g", 0)
+    await fill_with(client, "RPUSH jobs $")
+
+    [(_, entries)] = await client("XREADGROUP", "GROUP", "g", "worker", "STREAMS", "stream", ">")
+
+    assert 1 < len(entries) < 500
+
+
+@pytest.mark.nightly
+def test_producers_that_retry_do_not_starve_a_worker_of_another_node():
+    """Needs simulated nodes, because their leader has several batches in flight."""
+    rejected = []
+
+    async def produce(node, work):
+        client = RedisClient(*await asyncio.open_connection(world.nodes[node].host.address, actions.REDIS_PORT))
+        while len(rejected) < 300 and not work.done():
+            rejected.append(await client("RPUSH", "jobs", "x" * 5000))
+        client.writer.close()
+
+    async def take_jobs():
+        await eventually(lambda: len(rejected) >= 20)
+        rejected.clear()
+        return [await actions.redis(world, "n3", "RPOP", "jobs") for _ in range(5)]
+
+    async def race():
+        await actions.redis(world, "n1", "RPUSH", "jobs", "x" * 522_000, *"abcde")
+        work = asyncio.create_task(take_jobs())
+        await asyncio.gather(work, *(produce(node, work) for node in ("n1", "n2") * 4))
+
+    with mufakat_world(groups=("cache",), settings=actions.WITH_REDIS) as world:
+        actions.call(world, "/admin/limits", limits={"bytes_max": 1 << 20})
+        world.run(race())
+
+    assert {reply[:3] for reply in rejected} == {"OOM"} and len(rejected) < 40

@@ -1,0 +1,1 @@
+"""Tests of `services/tools/` that need no cluster. tests/cluster has the others."""

@@ -1,0 +1,238 @@
+"""Tests that an interrupted restore into a local cluster is detected and can be resumed or abandoned."""
+
+import os
+import shutil
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from mufakat_server.common.clock import wall_us
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.incarnation import take_incarnation
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.recovery import restoring
+from mufakat_server.services.tools.launcher.recovery.restoring import abandon_restore, restore_cluster
+from mufakat_server.services.tools.launcher.restore_journal import JOURNAL_NAME, unfinished_restore
+from mufakat_server.services.tools.offline import restore
+from mufakat_server.services.tools.offline.restore import is_empty, life_of
+from tests.services.backups import backup_in
+from tests.services.crash_injection import STEPS_MAX, is_killed_at
+from tests.services.tools.test_cli_storage import run, told
+
+#: Backup files by group.
+FILES: dict[str, Path] = {}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def files(tmp_path_factory: pytest.TempPathFactory) -> None:
+    for group in ("lock", "queue"):
+        FILES[group] = backup_in(tmp_path_factory.mktemp("backups"), group)
+
+
+def restore_into(home: Path, file: Path | str = "lock", topology: str = "combined") -> None:
+    """Restores `file`, which is a path or the name of a group with a sample backup."""
+    restore_cluster(Home(home), FILES.get(str(file), Path(file)), topology)
+
+
+def folders(home: Path, group: str = "lock") -> list[Path]:
+    return [home / "combined" / node / "data" / group for node in ("node1", "node2", "node3")]
+
+
+def published(home: Path) -> list[Path]:
+    return [folder for folder in folders(home) if not is_empty(folder)]
+
+
+def strays(home: Path) -> list[Path]:
+    return [path for path in home.rglob("*") if ".restoring" in path.name or path.name.startswith(JOURNAL_NAME + ".")]
+
+
+def snapshots(home: Path) -> set[bytes]:
+    return {path.read_bytes() for folder in folders(home) for path in folder.glob("*.snapshot")}
+
+
+def interrupt(home: Path, *, after: int, file: Path | str = "lock") -> None:
+    """Starts a restore and injects a disk error once `after` folders have their final name."""
+    real, done = restore.publish, []
+
+    def broken(draft: Path, directory: Path) -> None:
+        if len(done) == after:
+            raise OSError(5, "Input/output error", str(draft))
+        done.append(real(draft, directory))
+
+    with patch.object(restore, "publish", broken), pytest.raises(ClusterError, match="Repeat the command"):
+        restore_into(home, file)
+
+
+@pytest.mark.long
+def test_a_restore_killed_at_any_step_is_detected_and_resumed(tmp_path):
+    """A partly restored cluster is always detected, and all nodes end up with the same group identity."""
+    resumed = 0
+    for step in range(STEPS_MAX):
+        home = tmp_path / str(step)
+        killed = is_killed_at(step, lambda home=home: restore_into(home))
+        before = {path: life_of(path) for path in published(home)}
+        if 0 < len(before) < 3:
+            assert unfinished_restore(home) is not None, f"step {step}"
+        if unfinished_restore(home) is None and len(before) == 3:
+            assert not strays(home)
+        else:
+            restore_into(home)
+            resumed += bool(before)
+        assert unfinished_restore(home) is None
+        assert len(snapshots(home)) == 1, f"step {step}"
+        assert len(set(map(life_of, folders(home)))) == 1
+        assert all(life_of(path) == life for path, life in before.items()), f"step {step}"
+        assert not strays(home) and not (home / JOURNAL_NAME).exists()
+        shutil.rmtree(home)
+        if not killed:
+            break
+
+    # Resumed before the second folder, before the third folder, and before the journal was deleted.
+    assert resumed >= 3
+
+
+@pytest.mark.long
+def test_an_abandon_killed_at_any_step_can_be_repeated(tmp_path):
+    for step in range(STEPS_MAX):
+        home = tmp_path / str(step)
+        interrupt(home, after=2)
+        killed = is_killed_at(step, lambda home=home: abandon_restore(Home(home)))
+        assert published(home) == [] or unfinished_restore(home) is not None, f"step {step}"
+        abandon_restore(Home(home))
+        assert published(home) == []
+        assert not strays(home) and unfinished_restore(home) is None
+        shutil.rmtree(home)
+        if not killed:
+            break
+
+    assert step > 5
+
+
+def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(tmp_path, monkeypatch):
+    backup = tmp_path / "a file.backup"
+    shutil.copy(FILES["lock"], backup)
+    monkeypatch.chdir(tmp_path)
+
+    interrupt(tmp_path / "home", after=1, file=Path(backup.name))
+    problem = unfinished_restore(tmp_path / "home")
+
+    assert problem is not None
+    assert f"To finish it, run `mufakat restore '{backup}' --topology combined`" in problem
+    assert "To abandon it, run `mufakat restore --abandon`" in problem
+    assert (tmp_path / "home" / JOURNAL_NAME).stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("file", "topology"), [("queue", "combined"), ("lock", "separated")], ids=["another backup", "another topology"]
+)
+def test_a_second_restore_is_rejected_while_the_first_is_unfinished(file, topology, tmp_path):
+    interrupt(tmp_path, after=1)
+
+    with pytest.raises(Conflict, match=r"Another restore has to be finished first\. A restore of the group lock"):
+        restore_into(tmp_path, file, topology)
+
+    abandon_restore(Home(tmp_path))
+    restore_into(tmp_path, file, topology)
+
+
+def test_a_symlinked_folder_is_written_and_emptied_at_its_target(tmp_path):
+    home, elsewhere = tmp_path / "home", tmp_path / "other disk"
+    elsewhere.mkdir()
+    first = folders(home)[0]
+    first.parent.mkdir(parents=True)
+    first.symlink_to(elsewhere)
+
+    interrupt(home, after=2)
+    assert life_of(elsewhere) == life_of(first) != ""
+    abandon_restore(Home(home))
+    assert published(home) == [] and is_empty(elsewhere)
+    restore_into(home)
+
+    assert first.is_symlink() and life_of(elsewhere) == life_of(folders(home)[2]) != ""
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["home", "other disk"]
+
+
+def test_abandon_fails_once_a_node_has_started(tmp_path):
+    """The node may have acknowledged writes. The folders of the other nodes are also kept."""
+    interrupt(tmp_path, after=2)
+    storage, recovered = open_storage(folders(tmp_path)[0])
+    take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
+
+    def refused(problem: str) -> None:
+        with pytest.raises(Conflict, match=problem):
+            abandon_restore(Home(tmp_path))
+        assert published(tmp_path) == folders(tmp_path)[:2]
+
+    refused("A node is using this data")
+    storage.close()
+    refused("node1 has already started with the restored data")
+    restore_into(tmp_path)
+    assert len(set(map(life_of, folders(tmp_path)))) == 1
+
+
+def test_a_restore_interrupted_over_a_day_ago_must_start_over(tmp_path, monkeypatch):
+    """Its numbers may have been issued since then. However, it can still be finished if a node has started on it."""
+    interrupt(tmp_path, after=1)
+    later_us = wall_us() + restore.LIFE_AGE_US_MAX + 60_000_000
+    monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
+    monkeypatch.setattr(restore, "wall_us", lambda: later_us)
+
+    with pytest.raises(Conflict, match=r"more than a day ago, so it cannot be resumed\. Run `mufakat restore"):
+        restore_into(tmp_path)
+    storage, recovered = open_storage(folders(tmp_path)[0])
+    take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
+    storage.close()
+    restore_into(tmp_path)
+
+    assert len(set(map(life_of, folders(tmp_path)))) == 1
+
+
+def test_a_named_pipe_is_rejected_without_blocking(tmp_path, monkeypatch):
+    monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path / "home"))
+    os.mkfifo(tmp_path / "pipe")
+
+    into_cluster = run("restore", tmp_path / "pipe")
+    into_node = run("restore", tmp_path / "pipe", "--data-dir", tmp_path / "d", "--cluster", "node1=h:1")
+
+    for result in (into_cluster, into_node):
+        assert result.exit_code == 2
+        assert told(result) == f"{tmp_path / 'pipe'} is not a regular file. Specify a backup file."
+
+
+def test_data_from_another_restore_is_neither_overwritten_nor_removed(tmp_path):
+    """A folder with a different group identity does not belong to this restore."""
+    interrupt(tmp_path / "one", after=1)
+    restore_into(tmp_path / "two")
+    shutil.copytree(folders(tmp_path / "two")[2], folders(tmp_path / "one")[2], dirs_exist_ok=True)
+    other = life_of(folders(tmp_path / "one")[2])
+
+    with pytest.raises(Conflict, match=r"there is data in \S+/node3/data/lock\."):
+        restore_into(tmp_path / "one")
+    abandon_restore(Home(tmp_path / "one"))
+
+    assert [life_of(folder) for folder in folders(tmp_path / "one")] == ["", "", other]
+
+
+def test_an_unreadable_journal_gives_a_short_error(tmp_path, monkeypatch):
+    interrupt(tmp_path, after=1)
+    monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path))
+
+    for spoilt in ("{", '{"group": "lock"}', "[]"):
+        (tmp_path / JOURNAL_NAME).write_text(spoilt)
+        for result in (run("restore", "--abandon"), run("restore", "--topology", "combined", FILES["lock"])):
+            assert result.exit_code == 1
+            assert "restoring.json cannot be read. On every node, move away" in told(result)
+        assert "cannot be read" in (unfinished_restore(tmp_path) or "")
+
+
+def test_the_output_shows_how_to_start_the_cluster(tmp_path, monkeypatch):
+    """The restore writes the folders of local mode, so the suggested command must use that mode."""
+    monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path))
+
+    nothing, done = run("restore", "--abandon"), run("restore", "--topology", "combined", FILES["lock"])
+
+    assert told(nothing) == "There is no interrupted restore. Nothing was removed."
+    assert done.exit_code == 0, done.output
+    assert "Start the cluster: `mufakat up --mode local --topology combined`." in told(done)
