@@ -176,7 +176,7 @@ services:
     profiles: [monitoring]
 
 volumes:
-  # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md), and unless
+  # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/security.md), and unless
   # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/security.md).
   certs:
   combined-node1:

@@ -128,7 +128,7 @@ class Status(Answer, kw_only=True):
     """Members, roles, terms, indexes, sizes, uptime, version and `warnings`. `authentication` is true if tokens are
     required. `disk` has the `free_bytes` and `total_bytes` of the data directory's file system, measured a few
     seconds ago, or is null if they are unknown. `cluster` is as in `/health`. `pid` and `data_dir` describe the
-    node's process. `certificates` has the seconds until the [TLS](tls.md) certificates for `clients` and `peers`
+    node's process. `certificates` has the seconds until the TLS certificates for `clients` and `peers`
     expire. `redis` is the `host:port` of the Redis listener, or null if it is disabled. `redis_problem` says why an
     enabled listener is off, or is null. `token_file_problem` says why the [token file](security.md#the-token-file)
     is unusable, or is null. `refused` maps each group with damaged data to the problem. `too_new` maps

@@ -96,13 +96,13 @@ class DocRunner:
         self._shell.kill()
         self._shell.communicate()
 
-    def read(self, page: str, begin: int = 0) -> None:
-        """Runs the blocks of a page, starting at index `begin`.
+    def read(self, page: str, begin: int = 0, end: int | None = None) -> None:
+        """Runs the blocks of a page, from index `begin` up to but excluding `end`.
 
         Raises:
             AssertionError: a response differs from the page.
         """
-        for commands, shown in blocks_of(page)[begin:]:
+        for commands, shown in blocks_of(page)[begin:end]:
             told: list[Any] = []
             for command in commands:
                 text = self.type(self._filled(command))

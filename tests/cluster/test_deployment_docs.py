@@ -4,32 +4,39 @@ These nodes require access tokens, so the examples of docs/security.md also run 
 """
 
 import contextlib
+import itertools
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import redis
 import yaml
 
+import mufakat.sync
 from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.cli.node_settings import take_env_file
 from mufakat_server.services.tools.launcher.access import own_address
 from mufakat_server.services.tools.launcher.backends.containers import OTHER_VOLUMES
 from tests.cluster.doc_runner import DocRunner
-from tests.cluster.tools import COMMAND, ROOT, free_node_port, is_ready, wait_until
+from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, is_ready, wait_until
 from tests.helpers import code_blocks
 
 pytestmark = pytest.mark.cluster
 
-SETTINGS = "".join(code_blocks("deployment.md", "ini"))
+SETTINGS, QUEUE_SETTINGS = code_blocks("deployment.md", "ini")
+PAGE = (ROOT / "docs" / "deployment.md").read_text("utf-8")
 SYSTEMD = ROOT / "docker" / "systemd"
 UNIT = (SYSTEMD / "mufakat.service").read_text("utf-8")
 #: Limit for the `systemd-analyze security` score (0 to 10). An unrestricted service scores 9.6.
 EXPOSURE_MAX = 1.5
+#: The documented client port of each group in the separated topology.
+GROUP_PORTS = {"lock": 8000, "queue": 8100, "cache": 8200}
 
 
 def settings_of(number: int, port: int, folder: Path) -> Path:
@@ -43,11 +50,33 @@ def settings_of(number: int, port: int, folder: Path) -> Path:
     return file
 
 
-def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
-    """Returns the command and the environment with which the systemd unit starts a node."""
-    assert "LoadCredential=settings:/etc/mufakat.env\n" in UNIT
-    unit = UNIT.replace("${CREDENTIALS_DIRECTORY}/settings", str(settings))
-    unit = unit.replace("/var/lib/mufakat", str(settings.with_suffix("")))
+def separated_settings_of(number: int, group: str, offset: int, folder: Path) -> Path:
+    """Derives a node's settings from those of queue1, as the page says. Writes them into the host's `folder`."""
+    *own, site = QUEUE_SETTINGS.splitlines(keepends=True)
+    text = "".join(own).replace("queue", group).replace(":8100", f":{GROUP_PORTS[group]}") + site
+    text = text.replace(f"ID={group}1", f"ID={group}{number}").replace("HOST=10.0.0.1", f"HOST=10.0.0.{number}")
+    text += "".join(re.findall(r"^MUFAKAT_(?:CLUSTER_SECRET|AUTH_TOKENS)=.*\n", SETTINGS, re.MULTILINE))
+    if group == "cache":
+        text += "".join(re.findall(r"^MUFAKAT_REDIS_.*\n", SETTINGS, re.MULTILINE)).replace("node", "cache")
+    text = re.sub(r"\b(8[012]00|6380)\b", lambda port: str(int(port[0]) + offset), text)
+    folder.mkdir(exist_ok=True)
+    file = folder / f"mufakat-{group}.env"
+    file.write_text(text.replace("10.0.0.", "127.0.0."))
+    return file
+
+
+def template_unit() -> str:
+    """Returns the unit that the page's `sed` command makes for the separated topology."""
+    (command,) = re.findall(r"^(sed .*) > /etc/systemd/system/mufakat@\.service$", PAGE, re.MULTILINE)
+    return subprocess.run(shlex.split(command), cwd=ROOT, capture_output=True, text=True, check=True).stdout
+
+
+def started_by_systemd(settings: Path, *, instance: str = "") -> tuple[list[str], dict[str, str]]:
+    """Returns the command and the environment with which the unit, or an `instance` of its template, starts."""
+    unit = template_unit().replace("%i", instance) if instance else UNIT
+    assert f"LoadCredential=settings:/etc/{settings.name if instance else 'mufakat.env'}\n" in unit
+    unit = unit.replace("${CREDENTIALS_DIRECTORY}/settings", str(settings))
+    unit = unit.replace("/var/lib/mufakat", str(settings.parent if instance else settings.with_suffix("")))
     (arguments,) = re.findall(r"^ExecStart=\S+/mufakat (.*)$", unit, re.MULTILINE)
     environ = dict(re.findall(r"^Environment=(\w+)=(.*)$", unit, re.MULTILINE))
     return [*COMMAND, *arguments.split()], {"PATH": os.environ["PATH"], **environ}
@@ -76,9 +105,10 @@ def is_healthy(environ: dict[str, str]) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
-def test_systemd_unit_is_valid_and_has_a_low_exposure_score(tmp_path):
-    unit = tmp_path / "mufakat.service"
-    unit.write_text(UNIT.replace("/opt/mufakat/bin/mufakat", sys.executable).replace("User=mufakat", "User=daemon"))
+@pytest.mark.parametrize("name", ["mufakat.service", "mufakat@queue.service"])
+def test_systemd_unit_is_valid_and_has_a_low_exposure_score(tmp_path, name):
+    unit, text = tmp_path / name, template_unit() if "@" in name else UNIT
+    unit.write_text(text.replace("/opt/mufakat/bin/mufakat", sys.executable).replace("User=mufakat", "User=daemon"))
 
     verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
     judged = subprocess.run(
@@ -123,7 +153,7 @@ def test_single_host_container_uses_documented_settings_and_few_privileges():
 
     (node,) = composed["services"].values()
 
-    assert f"`{node['env_file']}`" in (ROOT / "docs" / "deployment.md").read_text("utf-8")
+    assert f"`{node['env_file']}`" in PAGE
     assert (node["network_mode"], node["read_only"], node["cap_drop"]) == ("host", True, ["ALL"])
     assert "environment" not in node, "it would listen elsewhere than the settings say"
     assert composed["volumes"].keys() <= OTHER_VOLUMES, "`mufakat down --wipe` would delete it"
@@ -148,5 +178,27 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
 
         environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": "and-this-as-well"}
         with DocRunner(environ, {"8000": str(port)}) as reader:
-            # Skip the first block, which starts another cluster with tokens.
-            reader.read("security.md", begin=1)
+            # Skip the first block, which starts another cluster with tokens. test_tls.py runs the last one.
+            reader.read("security.md", begin=1, end=2)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="this machine has one loopback address only")
+def test_documented_separated_topology_serves_all_services_through_one_address(tmp_path):
+    offset = free_port_offset("separated")
+    with contextlib.ExitStack() as nodes:
+        for number, group in itertools.product((1, 2, 3), GROUP_PORTS):
+            settings = separated_settings_of(number, group, offset, tmp_path / f"host{number}")
+            command, environ = started_by_systemd(settings, instance=group)
+            node = nodes.enter_context(subprocess.Popen(command, cwd=ROOT, env=environ, stderr=subprocess.DEVNULL))
+            nodes.callback(node.kill)
+        wait_until(lambda: all(is_ready(port + offset) for port in GROUP_PORTS.values()), timeout_seconds=90)
+
+        queue_node = f"http://127.0.0.1:{8100 + offset}"
+        with mufakat.sync.connect(queue_node, token="and-this-as-well") as client, client.lock("report"):
+            client.queue("jobs").send("first")
+            client.cache().put("answer", 42)
+        with redis.Redis("127.0.0.1", 6380 + offset, password="and-this-as-well") as cache:
+            assert cache.get("answer") == b"42"
+        back_up(tmp_path / "host1" / "mufakat-$group.env")
+
+        assert {file.stem for file in (tmp_path / "host1" / "backups").iterdir()} == set(GROUP_PORTS)

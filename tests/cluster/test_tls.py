@@ -1,4 +1,4 @@
-"""Tests the commands and claims of docs/tls.md on real nodes, including certificate rotation under load."""
+"""Tests the commands and claims about TLS in docs/security.md on real nodes, including certificate rotation."""
 
 import os
 import ssl
@@ -28,10 +28,10 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Runs all commands of the page."""
+    """Runs the page's commands for TLS. test_deployment_docs.py runs those for tokens."""
     home, offset = tmp_path_factory.mktemp("home"), free_port_offset("combined")
     with shell_for_make(home, offset) as reader:
-        reader.read("tls.md")
+        reader.read("security.md", begin=2)
         yield Site(home, offset)
 
 

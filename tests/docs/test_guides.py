@@ -101,7 +101,7 @@ def explained(page: str) -> Iterator[str]:
     for section in page.split("\n## ")[1:]:
         if not section.startswith("curl, PowerShell and pip"):
             for cell in re.findall(r"^\| (.+?) \|", section, re.MULTILINE):
-                yield from re.findall(r"`([^`]* [^`]*)`", cell)
+                yield from (text for text in re.findall(r"`([^`]*)`", cell) if " " in text)
 
 
 @pytest.mark.long

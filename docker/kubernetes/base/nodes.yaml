@@ -174,7 +174,7 @@ spec:
             - name: tokens
               mountPath: /tokens
               readOnly: true
-      # Optional certificates (docs/tls.md), and an optional token file (docs/security.md).
+      # Optional certificates and an optional token file (docs/security.md).
       volumes:
         - name: certs
           secret:

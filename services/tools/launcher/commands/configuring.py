@@ -65,7 +65,7 @@ def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
     elif _are_incompatible(cluster, after):
         echo(
             f"{names}: saved. Nodes with TLS and nodes without TLS cannot work together: run `mufakat down`, then "
-            "`mufakat up`. To switch without downtime, set MUFAKAT_TLS_OPTIONAL=true temporarily (docs/tls.md)."
+            "`mufakat up`. To switch without downtime, set MUFAKAT_TLS_OPTIONAL=true temporarily (docs/security.md)."
         )
     else:
         echo(
