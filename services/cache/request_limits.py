@@ -54,14 +54,22 @@ class RequestLimits(Struct, frozen=True):
         return f"{what}; the limit is {getattr(self, field)} ({self.remedies[field]})"
 
 
+class LimitsByVersion(Struct, frozen=True):
+    """The limits of one node, from `LARGE_REQUESTS_SINCE` on and before it."""
+
+    current: RequestLimits
+    old: RequestLimits
+
+
 def limits_of(context: NodeContext) -> RequestLimits:
     """Returns the limits that apply now. They change when the cache reaches `LARGE_REQUESTS_SINCE`."""
-    both: tuple[RequestLimits, RequestLimits] | None = context.parts.get(RequestLimits)
+    both = context.parts.get(LimitsByVersion)
     if both is None:
         settings = context.settings
-        both = context.parts[RequestLimits] = _build(settings, is_old=False), _build(settings, is_old=True)
+        both = LimitsByVersion(_build(settings, is_old=False), _build(settings, is_old=True))
+        context.parts[LimitsByVersion] = both
     node = context.nodes.get(GROUP)
-    return both[node is not None and node.machine.version < LARGE_REQUESTS_SINCE]
+    return both.old if node is not None and node.machine.version < LARGE_REQUESTS_SINCE else both.current
 
 
 def body_bytes_of(settings: Settings) -> int:

@@ -3,9 +3,10 @@
 `/admin/limits`, the metrics, `mufakat doctor` and docs/limits.md all show this list. The services enforce the limits.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.base.replicated.limits import WhenFull
 from mufakat_server.services.cache.local import changes, coherence, filling
@@ -35,7 +36,7 @@ class FixedLimit(NamedTuple):
     def value(self, machine: Any) -> int:
         return self.size if isinstance(self.size, int) else self.size(machine)
 
-    def used(self, machine: Any, parts: Mapping[type, Any]) -> int | None:
+    def used(self, machine: Any, parts: Parts) -> int | None:
         source = machine if self.part is None else parts.get(self.part)
         return None if self.usage is None or source is None else self.usage(source)
 

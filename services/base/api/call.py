@@ -25,7 +25,8 @@ from mufakat_server.services.base.replicated.machine import machine_of
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
-    from mufakat_server.services.base.node.context import NodeContext
+    from mufakat_server.services.base.node.parts import Parts
+from mufakat_server.services.base.node.context import NodeContext
 
 #: Maximum credit (flow control): the number of further events that a streaming client allows the node to send.
 CREDIT_MAX = 1_000_000
@@ -94,9 +95,9 @@ class Call(ABC):
         return CREDIT_MAX
 
     @property
-    def connection_state(self) -> dict[type, Any]:
-        """A dict in which operations keep objects, by class, until the connection ends. Not kept over plain HTTP."""
-        return {}
+    def connection_state(self) -> Parts:
+        """A table in which operations keep objects, by class, until the connection ends. Not kept over plain HTTP."""
+        return Parts()
 
     def on_disconnect(self, do: Callable[[], None]) -> None:
         """Registers `do` to run when the client disconnects, even if this call has ended by then.

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from mufakat_server.common.byte_budget import ByteBudget
 from mufakat_server.common.loop_budget import BODY_BUDGET_BYTES, LoopBudget
@@ -20,6 +20,7 @@ from mufakat_server.raft.requests.flow_control import NodeQuotas
 
 from .environment import SYSTEM, Environment
 from .event_loop_pauses import LoopPauses
+from .parts import Parts
 from .tls_setup import Encryption
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class NodeContext:
     token_file_problem: str = ""
     cluster: ClusterId = field(default_factory=ClusterId)
     #: The local (not replicated) state of each service, keyed by its class.
-    parts: dict[type, Any] = field(default_factory=dict)
+    parts: Parts = field(default_factory=Parts)
     #: For each client port, a function that returns its open connections.
     connections: list[Callable[[], Iterable[OpenConnection]]] = field(default_factory=list)
     node_id: str = field(init=False)

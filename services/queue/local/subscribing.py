@@ -158,7 +158,7 @@ def attach_delivery(call: Call, command: Extend) -> None:
 
 def unacked_of(call: Call) -> Unacked:
     """Returns the deliveries of the caller's connection. All subscriptions of a connection share this object."""
-    unacked: Unacked | None = call.connection_state.get(Unacked)
+    unacked = call.connection_state.get(Unacked)
     if unacked is None:
         unacked = Unacked(call.node())
         call.on_disconnect(partial(call.context.parts[AbandonedDeliveries].start_grace_period, unacked))

@@ -37,6 +37,7 @@ from mufakat_server.services.base.api.call import CREDIT_MAX, Call
 from mufakat_server.services.base.api.errors import from_raft, refused
 from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.envelope import Command
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
@@ -148,7 +149,7 @@ class StreamCall(Call):
         return count
 
     @property
-    def connection_state(self) -> dict[type, Any]:
+    def connection_state(self) -> Parts:
         return self._stream.kept
 
     def on_disconnect(self, do: Callable[[], None]) -> None:
@@ -205,7 +206,7 @@ class Stream:
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
         #: State that operations keep between requests of this stream, such as its unacknowledged queue messages.
-        self.kept: dict[type, Any] = {}
+        self.kept = Parts()
         #: Callbacks to run after the client disconnects.
         self._on_disconnect: list[Callable[[], None]] = []
         #: The timeout around the loop that reads frames, or None. At shutdown, it is made to expire to end the loop.

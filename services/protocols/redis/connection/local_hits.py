@@ -107,6 +107,7 @@ class Hits(Flow):
         return reply
 
     def _run_read(self, read: Read, held: LocalLine, protocol: int) -> bytes | None:
+        assert read.command.on_staged is not None and held.line is not None, "a hit is a read of a checked line"
         began = perf_counter()
         try:
             reply = self._view.run(read.command.on_staged, read.words, held.line)

@@ -328,7 +328,9 @@ class StagedChanges(Savepoints):
             raise RowNotRead
         if row is None or row.expires_at is None:
             return None
-        return StoredTtl(max(1, self.context.parts[Coherence].machine.deadline_of(row) - now_ms), row)
+        deadline = self.context.parts[Coherence].machine.deadline_of(row)
+        assert deadline is not None, "the line expires"
+        return StoredTtl(max(1, deadline - now_ms), row)
 
     def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None, bool] | None:
         """Returns `(value, ttl_ms, is_pinned)` of a key, to be passed to `store`. Returns None for a missing key."""

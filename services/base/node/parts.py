@@ -1,0 +1,19 @@
+"""Defines `Parts`, a table with at most one object of each class. It holds the state of a node or a connection."""
+
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    Part = TypeVar("Part")
+
+    class Parts:
+        """The type of a `dict` in which each value is an instance of its key."""
+
+        def __getitem__(self, kind: type[Part], /) -> Part: ...
+        def __setitem__(self, kind: type[Part], part: Part, /) -> None: ...
+        def __contains__(self, kind: type, /) -> bool: ...
+        def get(self, kind: type[Part], /) -> Part | None: ...
+        def setdefault(self, kind: type[Part], part: Part, /) -> Part: ...
+
+else:
+    # Most requests look up several parts. A method written in Python would add a call to each lookup.
+    Parts = dict
