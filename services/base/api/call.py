@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes, Token
+from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.envelope import Command, fingerprint, propose
 from mufakat_server.services.base.replicated.key_archive import TOKEN_SEPARATOR
 from mufakat_server.services.base.replicated.machine import machine_of
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
-    from mufakat_server.services.base.node.parts import Parts
-from mufakat_server.services.base.node.context import NodeContext
+    from mufakat_server.services.base.node.context import NodeContext
 
 #: Maximum credit (flow control): the number of further events that a streaming client allows the node to send.
 CREDIT_MAX = 1_000_000
