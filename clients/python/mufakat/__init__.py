@@ -1,4 +1,4 @@
-"""Python client for Mufakat: distributed locks, queues and a consistent cache.
+"""Python client for Mufakat: distributed locks, queues and a consistent cache::
 
     async with mufakat.connect("http://a:8000,http://b:8000") as mk:
         async with mk.lock("invoice:42") as held: ...

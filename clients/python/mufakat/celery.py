@@ -1,4 +1,4 @@
-"""A Celery broker transport. In a clone: `pip install './clients/python[celery]'`.
+"""A Celery broker transport. In a clone: `pip install './clients/python[celery]'`. Example::
 
     import mufakat.celery
 

@@ -1,4 +1,4 @@
-"""A backend for dogpile.cache. In a clone: `pip install './clients/python[dogpile]'`.
+"""A backend for dogpile.cache. In a clone: `pip install './clients/python[dogpile]'`. Example::
 
     region = make_region().configure("mufakat", arguments={"addresses": "http://a:8000,http://b:8000"})
 

@@ -1,4 +1,4 @@
-"""The exceptions of this library, and how to react to them.
+"""The exceptions of this library, and how to react to them::
 
     MufakatError
     ├── LockTimeout        the lock was not free in time: continue without it, or wait longer

@@ -1,4 +1,4 @@
-"""The blocking API, for programs without asyncio.
+"""The blocking API, for programs without asyncio::
 
     with mufakat.sync.connect("http://a:8000,http://b:8000") as mk:
         with mk.lock("invoice:42") as held: ...

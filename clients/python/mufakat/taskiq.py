@@ -1,8 +1,10 @@
-"""A broker and a result backend for taskiq. In a clone: `pip install './clients/python[taskiq]'`.
+"""A broker and a result backend for taskiq. In a clone: `pip install './clients/python[taskiq]'`. Example::
 
     broker = MufakatBroker("http://a:8000,http://b:8000").with_result_backend(
         MufakatResultBackend("http://a:8000,http://b:8000")
     )
+
+A task passes through these states::
 
     sent ──> received by a worker with free capacity ──the task ends──> acknowledged
                ^                   ├──the worker shuts down──> requeued immediately
