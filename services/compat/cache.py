@@ -15,8 +15,24 @@ from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import EVICTED_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.tables.recency import RecentLines
 
-#: Attributes that are not copied when the state moves to a state machine with the current rules.
-_OWN = frozenset({"limits", "_limit", "_handlers", "_lines"})
+from .conversion import Conversion
+
+#: `_admission`, `_pinned` and `field_deadlines` refer to tables of `_lines`, so they must move with those tables.
+MACHINE = Conversion(
+    moved=(
+        "_admission", "_deadlines", "_directories", "_evictable", "_evicted", "_expired", "_fill_leases", "_is_spent",
+        "_keys", "_net_added", "_pinned", "_steps_left", "_tags", "_time_ms", "by_checksum", "field_deadlines",
+    ),
+    replaced=("_handlers", "_limit", "_lines", "_tag_bytes", "limits"),
+    unused=(
+        "_is_frozen", "_last_commits", "_late_locks", "_removals", "_spared_from", "_uploads", "is_policy_set",
+        "key_events", "large", "offsets", "outages_ms", "policy", "precomputed", "replies", "scripts",
+        "subscriptions", "unsettled",
+    ),
+)  # fmt: skip
+LINES = Conversion(
+    moved=("_orders", "expiring", "field_deadlines", "length", "parts", "pinned", "usage"), replaced=("bytes",)
+)
 
 
 def _characters(line: Line) -> int:
@@ -54,9 +70,8 @@ class Version0CacheMachine(CacheMachine):
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
         """Transfers all state to the machine `to`, which uses the current rules. These rules count more bytes per
         line. The memory limit `bytes_max` is raised by the total increase, so that the lines still fit."""
-        vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
-        for name in RecentLines.__slots__:
-            setattr(to._lines, name, getattr(self._lines, name))
+        MACHINE.move(self, to)
+        LINES.move(self._lines, to._lines)
         to._lines.bytes = sum(to._lines.usage.bytes)
         more = to.used()["bytes_max"] - self.used()["bytes_max"]
         to.limits.set((("bytes_max", to.limits.in_force["bytes_max"] + more),))

@@ -9,13 +9,21 @@ from typing import Any
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.idempotency import CANCELLED, NOT_DONE, IdempotencyTable, Row, answer_of
-from mufakat_server.services.base.replicated.key_archive import KEEP_MS
+from mufakat_server.services.base.replicated.idempotency import CANCELLED, IdempotencyTable, Row, answer_of
 from mufakat_server.services.base.replicated.machine import ServiceMachine
 
+from .conversion import Conversion
+
 KEYS_MAX = 100_000
+KEEP_MS = 600_000
+#: The `reason` codes of the results that are not stored.
+NOT_DONE = frozenset({"quota", "overloaded"})
 #: The result if the key was used for a different request.
 REUSED = {"ok": False, "reason": "idempotency_key_reused"}
+
+TABLE = Conversion(
+    moved=("_rows", "_waiters", "bytes"), replaced=("_limit", "hits"), unused=("archive", "forgotten_early")
+)
 
 
 class Version0Table(IdempotencyTable):
@@ -47,6 +55,10 @@ class Version0Table(IdempotencyTable):
                 self.forget(key)
             else:
                 self._put(key, row._replace(answer=pack(answer)))
+
+    def hand_over(self, context: ApplyContext, to: IdempotencyTable) -> None:
+        """Moves the rows into `to`, an empty table with the current rules."""
+        TABLE.move(self, to)
 
 
 def apply_once(

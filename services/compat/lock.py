@@ -23,10 +23,23 @@ from mufakat_server.services.lock.replicated.tables import LockTables
 from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, granted
 from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
+from .conversion import Conversion
+
 #: The snapshot format of `fc3f489`: its version, the number of fields per hold, and the number of fields per waiter.
 SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
 #: Result fields that `fc3f489` does not have.
 LATER = frozenset({"cycle_length", "more"})
+
+MACHINE = Conversion(replaced=("_handlers", "_limit", "_tables", "limits"))
+#: `hand_over` adds the waiters again, because the current rules merge the requests of one owner.
+TABLES = Conversion(
+    moved=(
+        "_expiries", "_held", "_keys", "_last_token", "bytes", "hold_count", "holds", "locks", "quiet_until_ms",
+        "time_ms",
+    ),
+    replaced=("_deadlines", "boots", "contended", "waiters", "waits"),
+    unused=("done", "periods", "to_advance", "unmoved"),
+)  # fmt: skip
 
 
 class Version0Tables(LockTables):
@@ -180,7 +193,7 @@ class Version0LockMachine(LockMachine):
             for id in self._again.pop(waiter.id, ()):
                 # Report the retry as cancelled. Its node then proposes it again, and it joins the same waiter.
                 context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
-        tables = to.take_over(self._tables)
+        TABLES.move(self._tables, to._tables)
         for waiter in waiting:
-            tables.restore_waiter(waiter)
+            to._tables.restore_waiter(waiter)
         to.limits.raise_to_fit(to.used())

@@ -19,25 +19,47 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated import commands, snapshots
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.life_cycle import QueueStore
-from mufakat_server.services.queue.replicated.limits import (
-    BYTES_PER_QUEUE_MAX,
-    DUE_PER_ENTRY_MAX,
-    FORGET_EVERY_MS,
-    MESSAGE_OVERHEAD_BYTES,
-    MESSAGES_PER_QUEUE_MAX,
-)
+from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
 from mufakat_server.services.queue.replicated.machine import Answer, QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, Message
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
 
+from .conversion import Conversion
+
 #: Limit for the payload bytes of all queues.
 BYTES_MAX = 4 << 30
+#: Maximum number of deadlines that one log entry processes.
+DUE_PER_ENTRY_MAX = 2_000
+#: A queue's limits for "any number of messages" and "any size". The upgrade writes them into the replicated state.
+ANY_COUNT, ANY_BYTES = 1_000_000_000, 1 << 40
 #: Greater than any number of messages.
 NEVER = 1 << 62
 #: Number of `QueueSettings` and `QueueCounters` fields in a version 0 snapshot.
 SETTINGS, COUNTERS = 6, 6
 #: Default settings, with values that disable the dead letter limits of later versions.
-PLAIN = QueueSettings(max_dead=MESSAGES_PER_QUEUE_MAX, max_dead_bytes=BYTES_PER_QUEUE_MAX, dead_ttl_ms=0)
+PLAIN = QueueSettings(
+    visibility_ms=30_000, max_deliveries=20, max_messages=10_000_000, max_bytes=1 << 30, message_ttl_ms=0,
+    paused=False, max_dead=ANY_COUNT, max_dead_bytes=ANY_BYTES, dead_ttl_ms=0,
+)  # fmt: skip
+
+MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "store"))
+#: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
+STORE = Conversion(
+    moved=("bytes", "calendar", "dead_bytes", "messages", "next_id", "next_receipt", "time_ms"),
+    replaced=("changed_queues", "expiry_budget", "forget_at_ms", "queue_calendar", "queues"),
+    unused=(
+        "by_source", "changed_groups", "consumers", "dates", "dedup_bytes", "garbage", "has_more_idle", "label_bytes",
+        "moves", "queues_due", "schedules", "sweeps",
+    ),
+)  # fmt: skip
+QUEUE = Conversion(
+    moved=(
+        "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "delayed", "in_flight", "lanes", "ready",
+        "settings",
+    ),
+    replaced=("empty_since_ms", "name", "topic"),
+    unused=("dedup", "due_ms", "groups", "held_up", "move_scope"),
+)  # fmt: skip
 
 
 class Version0Queue(Queue):
@@ -155,12 +177,12 @@ class Version0QueueMachine(QueueMachine):
         the byte limits are raised to keep room for all messages. Existing queues get no dead letter limit.
         """
         store = QueueStore()
-        vars(store).update(vars(self.store))
+        STORE.move(self.store, store)
         store.forget_at_ms = (store.time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
         store.queues = {name: _changed_into(Queue, queue) for name, queue in self.store.queues.items()}
         for queue in store.queues.values():
             max_bytes = queue.settings.max_bytes + MESSAGE_OVERHEAD_BYTES * len(queue)
-            queue.settings = msgspec.structs.replace(queue.settings, max_bytes=min(max_bytes, BYTES_PER_QUEUE_MAX))
+            queue.settings = msgspec.structs.replace(queue.settings, max_bytes=min(max_bytes, ANY_BYTES))
             queue.empty_since_ms = store.time_ms
         _keep_endless(store)
         bytes_max = max(BYTES_MAX + MESSAGE_OVERHEAD_BYTES * len(store.messages), 2 * store.dead_bytes)
@@ -185,8 +207,7 @@ def _from_version0(record: list[Any]) -> list[Any]:
 def _changed_into(cls: type[Queue], queue: Queue) -> Queue:
     """Returns the queue as an instance of `cls`. Both objects share their data, so stop using the original."""
     changed = cls(queue.name)
-    for name in Queue.__slots__:
-        setattr(changed, name, getattr(queue, name))
+    QUEUE.move(queue, changed)
     return changed
 
 

@@ -201,11 +201,6 @@ class IdempotencyTable:
             else:
                 self._put(key, Row(*fields))
 
-    def take_over(self, table: "IdempotencyTable") -> None:
-        """Adopts the rows of `table`, which must not be used afterwards. The rows are not copied, because that
-        would delay the log entry that is being applied."""
-        self._rows, self._waiters, self.bytes = table._rows, table._waiters, table.bytes
-
     def _put(self, key: str, row: Row) -> None:
         """Adds or replaces a row. A replaced row keeps its position."""
         before = self._rows.get(key)

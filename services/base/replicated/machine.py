@@ -75,12 +75,16 @@ class ServiceMachine(Protocol):
         that clients got from log entries which `mufakat restore` or `mufakat recover` has lost."""
 
 
-class Version0Machine(ServiceMachine, Protocol):
-    """The state machine of a service with the rules of log version 0."""
+class Version0State(Protocol):
+    """A state machine or an idempotency table with the rules of log version 0."""
 
     def hand_over(self, context: ApplyContext, to: Any) -> None:
-        """Moves all state into `to`, an empty state machine with the current rules. Data is moved even if it exceeds
+        """Moves all state into `to`, its empty counterpart with the current rules. Data is moved even if it exceeds
         a limit of the current rules."""
+
+
+class Version0Machine(ServiceMachine, Version0State, Protocol):
+    """The state machine of a service with the rules of log version 0."""
 
 
 class Version0Rules(NamedTuple):
@@ -257,8 +261,9 @@ class ReplicatedMachine:
         before, answers = self.inner, self.idempotency
         self.idempotency, self.inner = self._empty_state(FIRST_VERSION)
         self.version = FIRST_VERSION
-        cast(Version0Machine, before).hand_over(context or ApplyContext(0, 0), self.inner)
-        self.idempotency.take_over(answers)
+        context = context or ApplyContext(0, 0)
+        cast(Version0State, before).hand_over(context, self.inner)
+        cast(Version0State, answers).hand_over(context, self.idempotency)
         self.limits.raise_to_fit(self.idempotency.used())
 
     def _empty_state(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:

@@ -43,7 +43,6 @@ from .limits import LOCKS_MAX, PERIODS_QUOTA
 from .multi_lock import MultiLock
 from .queries import Answer
 from .records import Hold, Listener, Lock, Waiter
-from .tables import LockTables
 from .wait_lists import OUTCOME_TOPIC, STEPS_PER_ENTRY_MAX, WaitOutcome, done, granted
 from .waiters import full, new_waiter, refuse_deadlock
 
@@ -144,11 +143,6 @@ class LockMachine(MultiLock):
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         self._tables.restore(records)
-
-    def take_over(self, tables: LockTables) -> LockTables:
-        """Adopts the state of an old release's state machine during an upgrade. Returns the new tables."""
-        self._tables = LockTables.of(tables)
-        return self._tables
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
         self._tables.skip_numbers(count, floor)

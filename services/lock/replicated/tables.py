@@ -98,14 +98,6 @@ class LockTables:
         #: A lower bound for the time of the next expiry or deadline. It is cheaper to check than `next_due_ms`.
         self.quiet_until_ms = NEVER_MS
 
-    @classmethod
-    def of(cls, tables: "LockTables") -> "LockTables":
-        """Returns a new instance that takes over the contents of `tables`. Do not use `tables` afterwards."""
-        same = cls()
-        for name in LockTables.__slots__:
-            setattr(same, name, getattr(tables, name))
-        return same
-
     def holds_or_waits(self, owner: str) -> bool:
         """Returns True if the owner holds or waits for any lock. Only then can other owners be waiting for it."""
         return owner in self._held or owner in self.waits
