@@ -6,14 +6,14 @@ from pathlib import Path
 
 from mufakat_cli.output import in_bytes
 from mufakat_server.services.protocols.redis.rdb.files import Record, write_file
-from mufakat_server.services.tools.launcher.printing import ProgressLine, echo
+from mufakat_server.services.tools.launcher.printing import echo
 from mufakat_server.services.tools.launcher.recovery.backup_files import replacing
 
+from .progress import with_progress
 from .report import counted
 from .snapshot import Snapshot
 from .target import Target
 
-_SHOWN_EVERY = 512
 _READERS = {
     9: "Redis 5 and later, and Valkey, can load it.",
     10: "Redis 7.0 and later, and Valkey, can load it. For an older Redis, use `--for old-redis`.",
@@ -34,11 +34,7 @@ def export_keys(target: Target, file: Path, server: str) -> None:
 
 
 def _records(snapshot: Snapshot) -> Iterator[Record]:
-    progress = ProgressLine()
-    try:
-        for count, line in enumerate(snapshot.lines.values()):
-            if not count % _SHOWN_EVERY:
-                progress.update(f"Writing: {count:,} keys", count / len(snapshot.lines))
-            yield snapshot.record(line)
-    finally:
-        progress.clear()
+    def status(count: int) -> tuple[str, float]:
+        return f"Writing: {count:,} keys", count / len(snapshot.lines)
+
+    return with_progress(map(snapshot.record, snapshot.lines.values()), status)

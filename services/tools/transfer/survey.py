@@ -18,8 +18,8 @@ from mufakat_server.services.protocols.redis.rdb.payloads import encode
 from mufakat_server.services.protocols.redis.rdb.stored import largest_element, stored_bytes
 from mufakat_server.services.protocols.redis.rdb.values import type_name, without_due_fields
 from mufakat_server.services.protocols.redis.resp.expiry_options import LONGEST_MS
-from mufakat_server.services.tools.launcher.printing import ProgressLine
 
+from .progress import with_progress
 from .snapshot import Snapshot
 from .sources import Source
 
@@ -27,7 +27,6 @@ from .sources import Source
 EXPIRY_TOLERANCE_MS = 1_000
 #: Upper bound for the bytes of a `RESTORE` besides its key and payload.
 _RESTORE_BYTES = 100
-_SHOWN_EVERY = 512
 
 #: A database number and a key. The key is None for data that has no key, such as functions.
 Place = tuple[int, bytes | None]
@@ -78,14 +77,10 @@ def survey(source: Source, snapshot: Snapshot, limits: SizeLimits, activity: str
 
 
 def records_with_progress(source: Source, activity: str) -> Iterator[Record | Skipped]:
-    progress = ProgressLine()
-    try:
-        for count, record in enumerate(source.records()):
-            if not count % _SHOWN_EVERY:
-                progress.update(f"{activity}: {count:,} keys, {source.fraction:.0%}", source.fraction)
-            yield record
-    finally:
-        progress.clear()
+    def status(count: int) -> tuple[str, float]:
+        return f"{activity}: {count:,} keys, {source.fraction:.0%}", source.fraction
+
+    return with_progress(source.records(), status)
 
 
 def _obstacle(record: Record, size: int, limits: SizeLimits) -> str:
