@@ -56,7 +56,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     changes = context.parts[Changes]
     # A watch with `since` spends about 1 ms scanning earlier changes, and many clients may reconnect at once. To
     # keep the node responsive, let only one such watch start per event loop iteration.
-    await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
+    await changes.loop_budget.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
     if changes.is_ahead(watcher):
@@ -69,7 +69,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
         at = position_text(watcher.after)
         yield [Event("ready", Ready(position=at, node=context.node_id), at)]
         while True:
-            await changes.turns.wait(min(watcher.size, EVENTS_PER_WRITE_MAX))
+            await changes.loop_budget.wait(min(watcher.size, EVENTS_PER_WRITE_MAX))
             items = watcher.take(EVENTS_PER_WRITE_MAX)
             if items:
                 yield [event_of(each) for each in items]

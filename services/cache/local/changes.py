@@ -106,7 +106,7 @@ class Watcher:
         self._characters += len(change.transition.key)
         self.wake()
 
-    def lose(self, position: Position, reason: GapReason) -> None:
+    def report_gap(self, position: Position, reason: GapReason) -> None:
         """Discards the unread changes and reports a gap up to `position` instead."""
         self._waiting.clear()
         self._characters = 0
@@ -172,7 +172,7 @@ class Changes:
         self._prefix_lengths: frozenset[int] = frozenset()
         self._count = 0
         #: Limits the work that all watches together do in one iteration of the event loop.
-        self.turns = LoopBudget(EVENTS_PER_SLICE_MAX)
+        self.loop_budget = LoopBudget(EVENTS_PER_SLICE_MAX)
         #: Watched changes that wait for `_deliver`, oldest first.
         self._undelivered: deque[Change] = deque()
         self._is_scheduled = False
@@ -201,7 +201,7 @@ class Changes:
         now = self.now()
         watcher = Watcher(key, prefix, now if since is None else since)
         if since is not None and since < self._kept_after:
-            self._lose(watcher, now, "history")
+            self._report_gap(watcher, now, "history")
         elif since is not None and since < now:
             for number, transitions, _ in self._history:
                 for change in _changes(number, transitions, watcher.wants):
@@ -241,7 +241,7 @@ class Changes:
         """
         if self.is_ahead(watcher):
             self.begin(watcher)
-            self._lose(watcher, watcher.after, "future")
+            self._report_gap(watcher, watcher.after, "future")
 
     def leave(self, watcher: Watcher) -> None:
         self._count -= 1
@@ -302,7 +302,7 @@ class Changes:
         if len(self._undelivered) > UNDELIVERED_MAX:
             self._undelivered.clear()
             for watcher in self._watchers():
-                self._lose(watcher, self._last, "slow")
+                self._report_gap(watcher, self._last, "slow")
         self._schedule()
 
     def _schedule(self) -> None:
@@ -328,7 +328,7 @@ class Changes:
 
     def _offer(self, watcher: Watcher, change: Change) -> None:
         if watcher.is_full:
-            self._lose(watcher, change.position, "slow")
+            self._report_gap(watcher, change.position, "slow")
         else:
             watcher.offer(change)
 
@@ -340,11 +340,11 @@ class Changes:
         self._last = self._kept_after = (snapshot.index, LAST_NUMBER)
         for watcher in self._watchers():
             if watcher.after < self._kept_after:
-                self._lose(watcher, self._kept_after, "snapshot")
+                self._report_gap(watcher, self._kept_after, "snapshot")
 
-    def _lose(self, watcher: Watcher, position: Position, reason: GapReason) -> None:
+    def _report_gap(self, watcher: Watcher, position: Position, reason: GapReason) -> None:
         self._gaps.add()
-        watcher.lose(position, reason)
+        watcher.report_gap(position, reason)
 
     def _on_closed(self, error: RaftError) -> None:
         """Ends all watches. If changes are still queued, `_deliver` ends the watches after it has delivered them."""

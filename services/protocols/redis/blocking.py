@@ -83,7 +83,7 @@ async def _describe(describe: Describe, session: Session, arguments: Arguments) 
 async def _block(describe: Describe, command: Command, session: Session, arguments: Arguments) -> Any:
     wait = await _describe(describe, session, arguments)
     if wait is None:
-        return await session.run_command(command, arguments)
+        return await session.run_data_command(command, arguments)
     if len(wait.demands) > KEYS_MAX:
         raise RedisError(f"ERR a command can wait for at most {KEYS_MAX} keys")
     loop, waiters = asyncio.get_running_loop(), session.call.context.parts[Waiters]
@@ -92,7 +92,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
     async def attempt(*, expects_nothing: bool = False) -> Any:
         is_read = command.right == "reader"
         request = session.request([wait.arguments])
-        (reply,) = await session.run_alone(request, is_read=is_read, tries_locally=is_read or expects_nothing)
+        (reply,) = await session.run_request(request, is_read=is_read, tries_locally=is_read or expects_nothing)
         return NO_ARRAY if reply is None else reply
 
     # A long command may delay the attempt. The client must then be a waiter, so that its disconnect is noticed.

@@ -18,12 +18,12 @@ from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 
-from .client_state.subscription_table import Registry
+from .client_state.subscription_table import SubscriptionTable
 from .client_state.tracking import Tracking
 from .client_state.waiters import Waiters
 from .client_state.watches import Watches
 from .commands.server.client_tracking import forget
-from .connection.abandoned_commands import Pauses
+from .connection.abandoned_commands import AbandonedCommandDetector
 from .connection.connection import RedisConnection
 from .connection.memory_budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from .failover.sentinel import AGREED_NAME, Sentinel, run_id
@@ -76,9 +76,9 @@ class RedisListener:
         context.parts[MemoryBudget] = MemoryBudget(settings.cache_command_bytes_max)
         # Maintain the index of patterns from the start, so that the first `PUBLISH` does not have to build it.
         subscribers_of(context)
-        self._registry = context.parts[Registry] = Registry(context)
-        self._channels = context.parts[Channels] = Channels(context, self._registry)
-        context.parts[Waiters] = Waiters(context.nodes[GROUP], self._registry)
+        self._subscription_table = context.parts[SubscriptionTable] = SubscriptionTable(context)
+        self._channels = context.parts[Channels] = Channels(context, self._subscription_table)
+        context.parts[Waiters] = Waiters(context.nodes[GROUP], self._subscription_table)
         context.parts[Tracking] = Tracking(context.nodes[GROUP])
         context.parts[Watches] = Watches(context.nodes[GROUP])
         self._sessions = context.parts[Sessions] = Sessions()
@@ -86,8 +86,8 @@ class RedisListener:
         self._statistics = context.parts[Statistics] = Statistics(context, connections_max)
         context.parts[SlowCommands] = SlowCommands()
         self._monitors = Monitors()
-        pauses = context.parts[Pauses] = Pauses()
-        context.nodes[GROUP].pulse.listeners.append(pauses.tick)
+        detector = context.parts[AbandonedCommandDetector] = AbandonedCommandDetector()
+        context.nodes[GROUP].pulse.listeners.append(detector.tick)
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
@@ -113,7 +113,7 @@ class RedisListener:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(aligned(CHECK_SECONDS))
-            self._registry.send()
+            self._subscription_table.send()
             self._statistics.measure()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())

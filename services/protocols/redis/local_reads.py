@@ -16,7 +16,7 @@ from .staging.changes import StagedChanges
 from .staging.long_runs import LongRun, NeedsLongRun
 from .views import Views
 from .writes.batch import Batch, Job, Verdict
-from .writes.messages import Request, outcomes_of
+from .writes.messages import CommandRequest, outcomes_of
 from .writes.pending import OnDone
 
 
@@ -57,7 +57,7 @@ class LocalReads:
             staged.long_run = LongRun()
             return await staged.long_run.run(partial(run, staged)), staged.versions
 
-    async def run(self, request: Request, on_done: OnDone | None) -> list[Any] | None:
+    async def run(self, request: CommandRequest, on_done: OnDone | None) -> list[Any] | None:
         """Runs a request on the whole replica and returns its outcomes. Returns None if the leader must run it.
         That applies to a request that writes, takes long, or reads a dead or unsettled line."""
         await self._context.wait_started(GROUP, ENDLESS)

@@ -30,7 +30,7 @@ from .staging.change import RowNotRead
 from .staging.changes import StagedChanges
 from .table import Arguments, Command, find
 from .writes.forwarder import Forwarder
-from .writes.messages import Request
+from .writes.messages import CommandRequest
 
 #: Commands that `MULTI` does not queue.
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
@@ -120,7 +120,7 @@ class Session:
     is_ending: bool = False
 
     @property
-    def is_subscribed(self) -> bool:
+    def is_in_subscribed_mode(self) -> bool:
         """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
         return self.protocol == 2 and bool(self.subscriptions)
 
@@ -162,7 +162,7 @@ class Session:
             command = find(arguments)
             if self.has_tokens and command.right != "public":
                 self._check_access(command, arguments)
-            if self.is_subscribed and command.name not in _WHILE_SUBSCRIBED:
+            if self.is_in_subscribed_mode and command.name not in _WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
                     "RESET are allowed in this context"
@@ -182,9 +182,9 @@ class Session:
                     return await command.on_session(self, arguments)
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
-        return await self.run_command(command, arguments)
+        return await self.run_data_command(command, arguments)
 
-    async def run_command(self, command: Command, arguments: Arguments) -> Any:
+    async def run_data_command(self, command: Command, arguments: Arguments) -> Any:
         """Runs a command that works on keys, and returns its reply or raises its error."""
         keys, reads = command.keys_of(arguments) if command.is_read else None, self.call.context.parts[LocalReads]
         if keys is not None and len(keys) <= (READ_KEYS_MAX if command.name == "mget" or reads.is_atomic else 1):
@@ -193,14 +193,17 @@ class Session:
             except RowNotRead:
                 pass
         is_read = command.right == "reader"
-        return (await self.run_alone(self.request([arguments]), is_read=is_read, tries_locally=is_read))[0]
+        return (await self.run_request(self.request([arguments]), is_read=is_read, tries_locally=is_read))[0]
 
-    def request(self, commands: list[Arguments]) -> Request:
+    def request(self, commands: list[Arguments]) -> CommandRequest:
         call, token = self.call, self.call.token
         named = None if token is None else (token.role, token.name, token.prefixes)
-        return Request(commands, self.database, self.protocol, call.asked_from or "", named, self.tracked is not None)
+        is_tracked = self.tracked is not None
+        return CommandRequest(commands, self.database, self.protocol, call.asked_from or "", named, is_tracked)
 
-    async def run_alone(self, request: Request, *, is_read: bool = False, tries_locally: bool = False) -> list[Any]:
+    async def run_request(
+        self, request: CommandRequest, *, is_read: bool = False, tries_locally: bool = False
+    ) -> list[Any]:
         """Runs one command or transaction, and returns its outcomes or raises its error. With `is_read`, the keys
         that it reads are tracked for client-side caching. Set `tries_locally` if it probably changes nothing."""
         on_done, parts = self._on_read if is_read else self._on_written, self.call.context.parts
@@ -215,7 +218,7 @@ class Session:
             raise outcomes[0]
         return outcomes
 
-    def run(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
+    def submit_batch(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
         """Runs the commands in order and returns a future with their outcomes. See `Forwarder.submit`."""
         forwarder: Forwarder = self.call.context.parts[Forwarder]
         return forwarder.submit(self.request([*map(_WORDS, batch)])).answered
@@ -224,7 +227,8 @@ class Session:
         context = self.call.context
         key_bytes = limits_of(context).key_bytes
         names = [name_of(key, key_bytes, self.database) for key in keys]
-        reply, versions = await context.parts[LocalReads].read(names, partial(_run_one, self, command, arguments))
+        run = partial(_run_on_staged, self, command, arguments)
+        reply, versions = await context.parts[LocalReads].read(names, run)
         self._on_read(versions, frozenset(), 0)
         return reply
 
@@ -304,7 +308,7 @@ class Session:
             self.watch = None
 
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:
-        if not command.is_queued:
+        if not command.is_allowed_in_multi:
             raise RedisError(f"ERR {command.name.upper()} is not allowed in MULTI; send it separately")
         self.queued_size.add(arguments, limits_of(self.call.context))
         queue.append((command, arguments))
@@ -315,7 +319,7 @@ class Sessions(dict[Session, None]):
     """The open connections of this node, oldest first."""
 
 
-def _run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
+def _run_on_staged(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
     assert command.on_staged is not None, "the command runs on keys"
     staged.call, staged.database = session.call, session.database
     return command.on_staged(staged, arguments)

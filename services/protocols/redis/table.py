@@ -36,7 +36,7 @@ class Command:
     #: client's session. If both are set, `on_staged` runs in transactions and scripts, and `on_session` elsewhere.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
-    is_queued: bool = True
+    is_allowed_in_multi: bool = True
     #: The arity of each subcommand, if the command has some.
     subcommands: Mapping[bytes, int] | None = None
     #: The name of the module that defines the command, such as `hashes`. The docs group the commands by it.
@@ -99,13 +99,13 @@ def data(
 
 
 def connection(
-    name: str, arity: int, *, right: Right = "reader", is_queued: bool = True
+    name: str, arity: int, *, right: Right = "reader", is_allowed_in_multi: bool = True
 ) -> Callable[[OnSession], OnSession]:
     """Registers a command that works on the connection or on the whole keyspace. The function may be a coroutine.
     If `data` has registered the same name, the function is used only outside transactions and scripts."""
 
     def add(run: OnSession) -> OnSession:
-        command = Command(name, arity, right, is_queued=is_queued, family=_family_of(run))
+        command = Command(name, arity, right, is_allowed_in_multi=is_allowed_in_multi, family=_family_of(run))
         COMMANDS.setdefault(name.upper().encode(), command).on_session = run
         return run
 

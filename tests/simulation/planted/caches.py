@@ -214,7 +214,7 @@ BUGS = (
     Bug(
         "slow_watcher_loses_changes",
         f"{_CHANGES}._offer",
-        '            self._lose(watcher, change.position, "slow")\n',
+        '            self._report_gap(watcher, change.position, "slow")\n',
         "            pass\n",
         group="cache",
         symptom="a watcher that reads late misses changes and is not told so",

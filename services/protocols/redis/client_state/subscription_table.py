@@ -29,7 +29,7 @@ WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 128 << 20, 500
 ROWS_PER_ENTRY_MAX, ENTRY_BYTES = 500, 256 << 10
 
 
-class Registry:
+class SubscriptionTable:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
@@ -49,14 +49,14 @@ class Registry:
         self._on_restored(None)
 
     @property
-    def table(self) -> Subscriptions:
+    def replicated(self) -> Subscriptions:
         table: Subscriptions = self._node.machine.inner.subscriptions
         return table
 
     def rows(self, kind: int) -> Iterator[tuple[str, dict[bytes, int]]]:
         """Yields (node id, {name: number}) for the rows of this kind, for this node and each connected peer."""
         yield self._node.id, self._numbers[kind]
-        if tables := self.table.tables:
+        if tables := self.replicated.tables:
             for node in self._node.connected_peers():
                 if (node, kind) in tables:
                     yield node, tables[node, kind]
@@ -111,7 +111,7 @@ class Registry:
             self._settle(len(self._flushes))
 
     async def _replicate(self, rows: list[tuple[int, bytes]]) -> None:
-        own, tables = self._node.id, self.table.tables
+        own, tables = self._node.id, self.replicated.tables
         wanted = [(kind, name, self._numbers[kind].get(name, 0)) for kind, name in rows]
         items = tuple(row for row in wanted if tables.get((own, row[0]), {}).get(row[1], 0) != row[2])
         if items:
@@ -132,7 +132,7 @@ class Registry:
 
     def _on_restored(self, _: object) -> None:
         self._dirty.update(dict.fromkeys((kind, name) for kind, names in self._numbers.items() for name in names))
-        for (node, kind), table in self.table.tables.items():
+        for (node, kind), table in self.replicated.tables.items():
             if node == self._node.id:
                 self._dirty.update(dict.fromkeys((kind, name) for name in table))
         self.send()

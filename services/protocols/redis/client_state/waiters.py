@@ -23,7 +23,7 @@ from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, SUBSCRIPTIONS_TOPIC
 
-from .subscription_table import Registry
+from .subscription_table import SubscriptionTable
 
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
@@ -100,9 +100,9 @@ class _Queue:
 
 
 class Waiters:
-    def __init__(self, node: RaftNode, registry: Registry) -> None:
+    def __init__(self, node: RaftNode, subscription_table: SubscriptionTable) -> None:
         self._node = node
-        self._registry = registry
+        self._subscription_table = subscription_table
         #: Key -> `(kind, group)` -> queue.
         self._queues: dict[str, dict[tuple[str, bytes | None], _Queue]] = {}
         self._all: dict[Waiter, None] = {}
@@ -136,14 +136,14 @@ class Waiters:
     def join(self, demands: Iterable[Demand]) -> Waiter:
         """Adds a client, which must call `leave` later. Raises `RedisError` if there is no memory for it."""
         distinct = [*{demand.name: demand for demand in demands}.values()]
-        self._registry.reserve(demand.row for demand in distinct)
+        self._subscription_table.reserve(demand.row for demand in distinct)
         waiter = Waiter(distinct, max(1, self._node.cluster_time_ms()))
         self._all[waiter] = None
         for demand in distinct:
             queue = self._queues.setdefault(demand.name, {}).setdefault((demand.kind, demand.group), _Queue())
             queue.waiters[waiter] = demand
             if len(queue.waiters) == 1 and demand.group is not None:
-                self._registry.set(BLOCKED, demand.row, waiter.arrived_ms)
+                self._subscription_table.set(BLOCKED, demand.row, waiter.arrived_ms)
         if not self._unsubscribe:
             self._unsubscribe = [
                 self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
@@ -170,13 +170,14 @@ class Waiters:
 
     def leave(self, waiter: Waiter) -> None:
         del self._all[waiter]
-        self._registry.release(demand.row for demand in waiter.demands)
+        self._subscription_table.release(demand.row for demand in waiter.demands)
         for demand in waiter.demands:
             queues = self._queues[demand.name]
             queue = queues[demand.kind, demand.group]
             del queue.waiters[waiter]
             if demand.group is not None:
-                self._registry.set(BLOCKED, demand.row, next(iter(queue.waiters)).arrived_ms if queue.waiters else 0)
+                first_arrived_ms = next(iter(queue.waiters)).arrived_ms if queue.waiters else 0
+                self._subscription_table.set(BLOCKED, demand.row, first_arrived_ms)
             if not queue.waiters:
                 queue.reset_patience()
                 del queues[demand.kind, demand.group]
@@ -203,7 +204,8 @@ class Waiters:
     def _arrivals_elsewhere(self, demand: Demand) -> list[tuple[int, str]]:
         """Returns `(arrival time of its oldest client, node id)` for each other node that has competing clients."""
         row, own = demand.row, self._node.id
-        return [(rows[row], node) for node, rows in self._registry.rows(BLOCKED) if node != own and row in rows]
+        tables = self._subscription_table.rows(BLOCKED)
+        return [(rows[row], node) for node, rows in tables if node != own and row in rows]
 
     def _examine(self, names: Iterable[str]) -> None:
         was_idle = not self._changed

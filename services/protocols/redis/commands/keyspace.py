@@ -267,7 +267,7 @@ async def flush(session: Session, arguments: Arguments) -> Any:
         while page := _page(coherence.machine, ranges, after):
             request = session.request([[FLUSH_KEYS, *(key_in(name)[1] for name in page)]])
             request.database = database
-            await session.run_alone(request)
+            await session.run_request(request)
             if len(page) < KEYS_MAX:
                 break
             after = page[-1]
@@ -299,4 +299,4 @@ def swapdb(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @connection("swapdb", 3)
 async def swapdb_audited(session: Session, arguments: Arguments) -> Any:
-    return (await session.run_alone(session.request([arguments])))[0]
+    return (await session.run_request(session.request([arguments])))[0]

@@ -42,9 +42,9 @@ async def _in_turns(
     return replies
 
 
-@connection("subscribe", -2, is_queued=False)
-@connection("psubscribe", -2, is_queued=False)
-@connection("ssubscribe", -2, is_queued=False)
+@connection("subscribe", -2, is_allowed_in_multi=False)
+@connection("psubscribe", -2, is_allowed_in_multi=False)
+@connection("ssubscribe", -2, is_allowed_in_multi=False)
 def subscribe(session: Session, arguments: Arguments) -> Any:
     return _in_turns(_subscribe, session, arguments[0].lower(), arguments[1:])
 
@@ -65,9 +65,9 @@ def _subscribe(session: Session, word: bytes, names: Arguments) -> Replies:
     return replies
 
 
-@connection("unsubscribe", -1, is_queued=False)
-@connection("punsubscribe", -1, is_queued=False)
-@connection("sunsubscribe", -1, is_queued=False)
+@connection("unsubscribe", -1, is_allowed_in_multi=False)
+@connection("punsubscribe", -1, is_allowed_in_multi=False)
+@connection("sunsubscribe", -1, is_allowed_in_multi=False)
 def unsubscribe(session: Session, arguments: Arguments) -> Any:
     """Ends the named subscriptions, or all of their kind if the command names none."""
     word = arguments[0].lower()

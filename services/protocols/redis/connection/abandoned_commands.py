@@ -17,7 +17,7 @@ CHECKED_SECONDS = 2.0
 _CLOSED = getattr(select, "POLLRDHUP", 0)
 
 
-class Pauses:
+class AbandonedCommandDetector:
     def __init__(self) -> None:
         self._time = asyncio.get_running_loop().time
         #: The time of the last tick plus `PAUSE_SECONDS`. If the clock reaches this time, the process was paused.

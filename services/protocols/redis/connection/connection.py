@@ -23,11 +23,11 @@ from mufakat_server.services.base.api.errors import refused
 
 from ..client_state.output import HELD_BYTES_MAX
 from ..pubsub.channels import Channels
-from ..resp.parser import SINGLE_BYTES_MAX, ProtocolError, Requests
+from ..resp.parser import SINGLE_BYTES_MAX, CommandParser, ProtocolError
 from ..resp.replies import RedisError, encode
 from ..session import ConnectionMemory, Session
 from ..table import COMMANDS, Arguments
-from .abandoned_commands import Pauses
+from .abandoned_commands import AbandonedCommandDetector
 from .answering import Answering, ClientCommand
 from .flow_control import command_limits
 from .graceful_close import Finisher
@@ -93,11 +93,11 @@ class RedisConnection(Answering):
         self.session = session
         self._send = self.transport.write
         context = session.call.context
-        self._requests = Requests(partial(command_limits, session))
+        self._parser = CommandParser(partial(command_limits, session))
         self._budget = context.parts[MemoryBudget]
         self._channels: Channels = context.parts[Channels]
         self._prepare_hits(session)
-        self._pauses: Pauses = context.parts[Pauses]
+        self._abandoned_commands: AbandonedCommandDetector = context.parts[AbandonedCommandDetector]
         self._update_fast_path(session)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -144,7 +144,7 @@ class RedisConnection(Answering):
         if self._is_fast_path_open and len(data) <= SINGLE_BYTES_MAX:
             read = known_reads.get(data)
             if read is None or read.database != session.database:
-                words = self._requests.parse_single(data)
+                words = self._parser.parse_single(data)
                 if read := None if words is None else read_of(words, session.database):
                     remember(data, read)
             if read is not None and (reply := self._hit_reply(read, session.protocol)):
@@ -152,20 +152,20 @@ class RedisConnection(Answering):
                 return
             words = words if read is None else read.words
         self._is_fast_path_open = False
-        if self._pauses.is_abandoned(transport):
+        if self._abandoned_commands.is_abandoned(transport):
             transport.abort()
             return
         if words is not None:
             self._start(session, transport, words)
             return
-        self._requests.feed(data)
+        self._parser.feed(data)
         if not self._is_serving:
             self._begin(session, transport)
             return
         self._held.wake()
         if self._is_paused:
             self._continue_reading()
-        elif self._requests.total_bytes > self._reads_until:
+        elif self._parser.total_bytes > self._reads_until:
             transport.pause_reading()
 
     def on_blocked(self) -> None:
@@ -174,8 +174,8 @@ class RedisConnection(Answering):
         self._blocked_s, self.usage.active_s = perf_counter(), asyncio.get_running_loop().time()
         if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
             self._end_wait()
-        elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
-            self._reads_until = self._requests.total_bytes + BLOCKED_BYTES_MAX - self._requests.unparsed_bytes
+        elif self._parser.unparsed_bytes < BLOCKED_BYTES_MAX:
+            self._reads_until = self._parser.total_bytes + BLOCKED_BYTES_MAX - self._parser.unparsed_bytes
             self.transport.resume_reading()
 
     def _end_wait(self) -> None:
@@ -211,7 +211,7 @@ class RedisConnection(Answering):
         session, transport = self.session, self.transport
         assert session is not None and transport is not None
         if self._finisher is None:
-            self._finisher = Finisher(session, transport, self._requests, self._is_busy, self.usage.opened_s)
+            self._finisher = Finisher(session, transport, self._parser, self._is_busy, self.usage.opened_s)
             self._send, self._is_fast_path_open = self._finisher.write, False
         self._end_wait()
         session.is_ending |= not may_continue
@@ -238,17 +238,17 @@ class RedisConnection(Answering):
 
     def memory(self) -> ConnectionMemory:
         output_bytes = self.unsent_bytes() + self._backlog_bytes["reply"] + self._backlog_bytes["shared"]
-        requests = self._requests
-        return ConnectionMemory(requests.unparsed_bytes, requests.returned_bytes, output_bytes, len(self._backlog))
+        parser = self._parser
+        return ConnectionMemory(parser.unparsed_bytes, parser.returned_bytes, output_bytes, len(self._backlog))
 
     def _next(self) -> Arguments | None:
         """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""
         if self._broken is None:
             try:
-                return self._requests.next()
+                return self._parser.next()
             except ProtocolError as error:
                 self._broken = RedisError(f"ERR Protocol error: {error}")
-                self._requests.clear()
+                self._parser.clear()
         return None
 
     def _update_fast_path(self, session: Session) -> None:
@@ -257,7 +257,7 @@ class RedisConnection(Answering):
             not self._is_serving
             and self._drained is None
             and self._finisher is None
-            and not self._requests.has_input
+            and not self._parser.has_input
             and not session.is_ending
             and session.can_read_directly
         )
@@ -277,7 +277,7 @@ class RedisConnection(Answering):
             self._turn_commands += 1
             if self._reply_bytes > WRITTEN_BYTES_MAX:
                 self._write()
-            arguments = parsed.pop() if (parsed := self._requests.parsed) else self._next()
+            arguments = parsed.pop() if (parsed := self._parser.parsed) else self._next()
         if self._broken is not None and not session.is_ending:
             session.is_ending = True
             self._reply(session, self._broken)
@@ -289,7 +289,7 @@ class RedisConnection(Answering):
         arguments = self._reply_local_hits(session, self._next())
         self._write()
         # A task parses the remaining chunks of a long command, with a pause after each.
-        if arguments is None and not self._requests.chunks:
+        if arguments is None and not self._parser.chunks:
             self._end(session, transport)
         else:
             self._start(session, transport, arguments)
@@ -357,16 +357,16 @@ class RedisConnection(Answering):
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
             rest = self._reply_all(session, batch, answered.result(), began)
-            if rest or self._backlog or self._requests.returned_bytes > FREE_BYTES:
+            if rest or self._backlog or self._parser.returned_bytes > FREE_BYTES:
                 self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
-            elif self._requests.has_input:
+            elif self._parser.has_input:
                 self._begin(session, transport)
             else:
                 self._write()
                 self._end(session, transport)
 
         began = perf_counter()
-        session.run(batch).add_done_callback(on_answered)
+        session.submit_batch(batch).add_done_callback(on_answered)
 
     async def _serve(
         self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand], following: Arguments | None
@@ -384,7 +384,7 @@ class RedisConnection(Answering):
                     await self._answer(session, batch.pop(0)[1])
                 elif batch:
                     began = perf_counter()
-                    batch = self._reply_all(session, batch, await session.run(batch), began)
+                    batch = self._reply_all(session, batch, await session.submit_batch(batch), began)
                 elif following is not None:
                     await self._answer(session, following)
                     following = None
@@ -407,7 +407,7 @@ class RedisConnection(Answering):
                 following = self._reply_local_hits(session, self._next() if following is None else following)
                 if following is not None:
                     batch, following = self._collect_batch(session, following)
-                elif self._requests.chunks:
+                elif self._parser.chunks:
                     await asyncio.sleep(0)
                     if self._record_memory():
                         await self._reserve(0)

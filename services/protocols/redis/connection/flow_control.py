@@ -13,7 +13,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.request_limits import limits_of
 
 from ..client_state.output import Output
-from ..resp.parser import ARGUMENTS_PER_ITEM, TOO_LARGE, Requests
+from ..resp.parser import ARGUMENTS_PER_ITEM, TOO_LARGE, CommandParser
 from ..resp.replies import RedisError, estimated_bytes
 from ..session import Session
 from ..table import Arguments, find
@@ -32,7 +32,7 @@ log = SparseLog(get_logger("services.redis"))
 class Flow(Output):
     """The flow control of `services.protocols.redis.connection.connection.RedisConnection`."""
 
-    _requests: Requests
+    _parser: CommandParser
     _budget: MemoryBudget
 
     def __init__(self) -> None:
@@ -63,19 +63,19 @@ class Flow(Output):
         not waiting for the client. Used to detect slow clients."""
         if self.transport is None or self.session is None or self in self._budget.waiting:
             return None
-        position = self._requests.total_bytes + self._written_bytes - self.transport.get_write_buffer_size()
+        position = self._parser.total_bytes + self._written_bytes - self.transport.get_write_buffer_size()
         if self.delays_others and (self._is_paused or not self._is_serving or self.session.waiter is not None):
             return "memory", position
         if self._is_paused or self.transport.is_closing():
             return "replies", position
-        return ("command", position) if not self._is_serving and self._requests.has_input else None
+        return ("command", position) if not self._is_serving and self._parser.has_input else None
 
     def _is_busy(self) -> bool:
         return self._is_serving or bool(self._backlog)
 
     def _record_memory(self) -> bool:
         """Updates the budget. Returns True if the connection needs the budget's permission to read more."""
-        input_bytes = self._requests.held_bytes + self._queued_bytes
+        input_bytes = self._parser.held_bytes + self._queued_bytes
         size = input_bytes + self._reserved_bytes + self._backlog_bytes["reply"]
         if size > FREE_BYTES or self in self._budget.held:
             if input_bytes <= FREE_BYTES and self._reservation is None and self in self._budget.waiting:
@@ -85,7 +85,7 @@ class Flow(Output):
 
     def _release_commands(self, session: Session, *, keeps_last: bool = False) -> None:
         """Stops counting the commands that the parser has returned, because they have their replies."""
-        self._requests.returned_bytes = self._requests.last_bytes if keeps_last else 0
+        self._parser.returned_bytes = self._parser.last_bytes if keeps_last else 0
         self._queued_bytes = session.queued_size.memory_bytes
         if session.watch is not None:
             self._queued_bytes += session.watch.size + WATCHED_OVERHEAD_BYTES * len(session.watch.versions)
@@ -93,7 +93,7 @@ class Flow(Output):
     def _release_all(self) -> None:
         if self.session is not None:
             # The connection is part of a reference cycle, so its input would stay until a garbage collection.
-            self._requests.clear()
+            self._parser.clear()
             self._budget.waiting.pop(self, None)
             self._budget.record(self, 0)
 
@@ -103,7 +103,7 @@ class Flow(Output):
         assert transport is not None and self.session is not None
         if transport.is_closing():
             return
-        if self._is_serving and (self._reservation or self._requests.unparsed_bytes >= _read_ahead_max(self.session)):
+        if self._is_serving and (self._reservation or self._parser.unparsed_bytes >= _read_ahead_max(self.session)):
             transport.pause_reading()
         elif not needs_budget:
             transport.resume_reading()
@@ -158,7 +158,7 @@ class Flow(Output):
 
 
 def command_limits(session: Session) -> tuple[int, int]:
-    """Returns the limits of the client's next command, in the form that `Requests` needs."""
+    """Returns the limits of the client's next command, in the form that `CommandParser` needs."""
     if _must_authenticate(session):
         return UNAUTHENTICATED_BYTES_MAX, 0
     context = session.call.context

@@ -17,7 +17,7 @@ from mufakat_server.common.system.runtime import settle
 from mufakat_server.services.base.api.errors import refused
 
 from ..resp.errors import from_api
-from ..resp.parser import ProtocolError, Requests
+from ..resp.parser import CommandParser, ProtocolError
 from ..resp.replies import RedisError, encode
 from ..session import Session
 
@@ -40,13 +40,13 @@ class Finisher:
         self,
         session: Session,
         transport: asyncio.Transport,
-        requests: Requests,
+        parser: CommandParser,
         is_busy: Callable[[], bool],
         opened_s: float,
     ) -> None:
         self._session = session
         self._transport = transport
-        self._requests = requests
+        self._parser = parser
         self._is_busy = is_busy
         self._loop = asyncio.get_running_loop()
         self._is_new = self._loop.time() - opened_s < HANDSHAKE_SECONDS
@@ -73,16 +73,16 @@ class Finisher:
             self.flush()
             settle(self.done, None)
         else:
-            self._loop.call_later(QUIET_SECONDS, self._check_quiet, self._requests.total_bytes, False)
+            self._loop.call_later(QUIET_SECONDS, self._check_quiet, self._parser.total_bytes, False)
 
     def on_late_input(self, data: bytes) -> None:
         """Replies with an error to each command that arrives after the stop, unless the client will resend it."""
         if not self._rejects:
             return
-        self._requests.feed(data)
+        self._parser.feed(data)
         count, self._rejects = 0, False
         with suppress(ProtocolError):
-            while self._requests.next() is not None:
+            while self._parser.next() is not None:
                 count += 1
             # Stop replying to a client that does not read.
             self._rejects = not self._transport.get_write_buffer_size()
@@ -91,13 +91,13 @@ class Finisher:
 
     def _check_quiet(self, total_bytes: int, was_quiet: bool) -> None:
         session = self._session
-        if session.is_ending or self._is_busy() or self._requests.total_bytes != total_bytes:
+        if session.is_ending or self._is_busy() or self._parser.total_bytes != total_bytes:
             return
         if not was_quiet:
             self._loop.call_later(QUIET_SECONDS, self._check_quiet, total_bytes, True)
             return
         self.flush()
-        if session.queue is None and not self._requests.has_input:
+        if session.queue is None and not self._parser.has_input:
             session.is_ending = True
             self._rejects = not self._is_new and not session.uses(*RESENDING_LIBRARIES)
             settle(self.done, None)

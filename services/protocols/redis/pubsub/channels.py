@@ -39,7 +39,7 @@ from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPI
 from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 
 from ..client_state.output import Unsent
-from ..client_state.subscription_table import Registry
+from ..client_state.subscription_table import SubscriptionTable
 from ..notifications.key_events import messages_of
 from ..resp.glob_patterns import check_pattern
 from ..resp.replies import RedisError
@@ -121,10 +121,10 @@ class _Change:
 
 
 class Channels:
-    def __init__(self, context: NodeContext, registry: Registry) -> None:
+    def __init__(self, context: NodeContext, subscription_table: SubscriptionTable) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        self._registry = registry
+        self._subscription_table = subscription_table
         #: The pending `_changes` are not applied here yet.
         self._deliveries = Deliveries(self._disconnect)
         #: Set when `PUBLISH` counts the latest change. None if it already does.
@@ -158,7 +158,7 @@ class Channels:
                 check_pattern(name)
         if kind == PATTERN and len(own) + len(new) > limits.patterns:
             raise RedisError(f"ERR {limits.exceeded('patterns', 'the client has too many patterns')}")
-        self._registry.reserve(new)
+        self._subscription_table.reserve(new)
         for name in new:
             session.subscriptions.setdefault(kind, {})[name] = None
             self._count(kind, name, 1)
@@ -215,14 +215,14 @@ class Channels:
         for name in names:
             if name in own:
                 del own[name]
-                self._registry.release([name])
+                self._subscription_table.release([name])
                 self._count(kind, name, -1)
         if not own:
             session.subscriptions.pop(kind, None)
 
     def _count(self, kind: int, name: bytes, more: int) -> None:
         if not is_local(kind, name):
-            self._registry.set(kind, name, self._registry.own(kind).get(name, 0) + more)
+            self._subscription_table.set(kind, name, self._subscription_table.own(kind).get(name, 0) + more)
         self._key_subscriptions += more * name.startswith(KEY_EVENTS_PREFIX)
 
     def _change(self, session: Session, kind: int, names: Sequence[bytes], *, subscribes: bool) -> None:
@@ -230,7 +230,7 @@ class Channels:
             self._deliveries.update(session, kind, names, subscribes=subscribes)
             return
         if self._next_position is None:
-            self._next_position, self._registry.positioned = _Position(), asyncio.Event()
+            self._next_position, self._subscription_table.positioned = _Position(), asyncio.Event()
             self.counted = self._next_position.counted
             self._context.background.start("position subscriptions", self._find_position(self._next_position))
         session.connection.hold()
@@ -238,7 +238,7 @@ class Channels:
         self._listen_to_keys()
 
     async def _find_position(self, position: _Position) -> None:
-        self._next_position, positioned, index = None, self._registry.positioned, 0
+        self._next_position, positioned, index = None, self._subscription_table.positioned, 0
         with suppress(RaftError):
             await self._context.wait_started(GROUP, ENDLESS)
             index = await self._node.read_index(ENDLESS)
@@ -246,7 +246,7 @@ class Channels:
         positioned.set()
         self._wake()
         if index:
-            await self._registry.flush()
+            await self._subscription_table.flush()
             self._wake()
         position.counted.set()
         if self.counted is position.counted:

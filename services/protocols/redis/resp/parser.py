@@ -55,7 +55,7 @@ class ProtocolError(Exception):
     """The input is invalid, so the start of the next command is unknown. The message is the same as in Redis."""
 
 
-class Requests:
+class CommandParser:
     """An incremental parser for the commands of one client.
 
     Args:

@@ -20,7 +20,7 @@ from ..staging.change import NotUpgraded, RowNotRead, TooMuchWork
 from ..staging.changes import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChanges
 from ..staging.long_runs import Abandoned, NeedsLongRun
 from ..table import COMMANDS, Arguments, Command, find
-from .messages import Expiring, Reply, Request
+from .messages import CommandRequest, Expiring, Reply
 
 #: Maximum number of commands in a batch. Their work is limited by `SLICE_STEPS`.
 COMMANDS_MAX = 500
@@ -50,7 +50,7 @@ class Verdict(Enum):
 class Job(Struct, eq=False):
     """A request at the node that runs it."""
 
-    request: Request
+    request: CommandRequest
     #: If set, the first command does not run and gets this reply.
     preset: Any = None
 
@@ -111,14 +111,14 @@ class Batch:
         self.replies.append(reply)
         return Verdict.RAN
 
-    def _client_of(self, request: Request) -> RedisCall:
+    def _client_of(self, request: CommandRequest) -> RedisCall:
         call = self._clients[request.address, request.token] = RedisCall(self.staged.context, request.address)
         if request.token is not None:
             role, name, prefixes = request.token
             call.use_token(Token(role, "", name, prefixes))
         return call
 
-    def _accept(self, request: Request, position: int, reply: Reply, outcomes: list[bytes | int]) -> None:
+    def _accept(self, request: CommandRequest, position: int, reply: Reply, outcomes: list[bytes | int]) -> None:
         staged = self.staged
         changed = staged.accept()
         reply.outcomes += outcomes
@@ -158,7 +158,7 @@ class Batch:
                 log.error("a command failed", repr(type(error)), exc_info=error)
             return [encode(error if isinstance(error, RedisError) else from_api(refused("internal")), 2)]
 
-    def _run_transaction(self, request: Request) -> list[bytes | int]:
+    def _run_transaction(self, request: CommandRequest) -> list[bytes | int]:
         """A failed command changes nothing, and the others still run."""
         staged, store = self.staged, self.staged.context.nodes[GROUP].machine.inner
         for name, version in (request.watched or {}).items():

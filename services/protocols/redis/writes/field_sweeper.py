@@ -13,7 +13,7 @@ from mufakat_server.services.cache.request_limits import limits_of
 
 from .batch import EXPIRE_FIELDS
 from .forwarder import Forwarder
-from .messages import Request
+from .messages import CommandRequest
 
 #: Maximum number of hashes in one request. The writer runs as many of them as fit into one batch.
 HASHES_MAX = 100
@@ -31,14 +31,14 @@ class FieldSweeper:
             self._is_sweeping = True
             self._context.background.start("remove due hash fields", self._sweep())
 
-    def _next_request(self) -> Request | None:
+    def _next_request(self) -> CommandRequest | None:
         if not self._node.leads:
             return None
         due = map(key_in, self._node.machine.inner.field_deadlines.due(self._context.environment.wall_ms()))
         # The limit may have been lowered. No command can use a longer key then, and it must not hold up the others.
         key_bytes = limits_of(self._context).key_bytes
         commands = ([EXPIRE_FIELDS, b"%d" % database, key] for database, key in due if len(key) <= key_bytes)
-        request = Request([*islice(commands, HASHES_MAX)])
+        request = CommandRequest([*islice(commands, HASHES_MAX)])
         return request if request.commands else None
 
     async def _sweep(self) -> None:

@@ -31,7 +31,7 @@ from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED
 
 from ..resp.replies import NO_ARRAY
 from .link import FRAME, RECEIPT, Uplink, unpack_receipt
-from .messages import ONE_WRITER_SINCE, SECTION_BYTES, Reply, Request, Requests, unpack_replies
+from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, ForwardedRequests, Reply, unpack_replies
 from .optimistic import OptimisticWriter
 from .pending import OnDone, Pending
 from .receiver import Receiver
@@ -69,7 +69,7 @@ class Forwarder:
         node.subscribe(ENDED_TOPIC, self._on_ended)
         node.shutdown_hooks.append(self._drain)
 
-    def submit(self, request: Request, on_done: OnDone | None = None) -> Pending:
+    def submit(self, request: CommandRequest, on_done: OnDone | None = None) -> Pending:
         """Runs the commands in order. The future `answered` of the result gets their outcomes.
 
         An outcome is a reply, a `RedisError` or an error of `Call.replicate`. If there are fewer outcomes than
@@ -152,7 +152,7 @@ class Forwarder:
         node = self._node
         if leader == NO_NODE or (leader != node.id and not node.queries.is_connected(leader)):
             return
-        message = Requests(self._context.boot, self._seen_index, [], self._withdrawn)
+        message = ForwardedRequests(self._context.boot, self._seen_index, [], self._withdrawn)
         for pending in self._queued:
             if pending.is_withdrawn:
                 settle(pending.answered, [NO_ARRAY])
@@ -248,13 +248,13 @@ class Forwarder:
             self._queued.popleft().fail(error)
 
 
-def _add_to(link: Uplink, message: Requests) -> None:
+def _add_to(link: Uplink, message: ForwardedRequests) -> None:
     """Splits a message by the size of its requests."""
 
-    def encode(requests: list[Request]) -> bytes:
-        return pack_known(Requests(message.boot, message.seen_index, requests, message.withdrawn))
+    def encode(requests: list[CommandRequest]) -> bytes:
+        return pack_known(ForwardedRequests(message.boot, message.seen_index, requests, message.withdrawn))
 
-    small: list[Request] = []
+    small: list[CommandRequest] = []
     total = 0
     for request in message.requests:
         size = request.size()

@@ -25,7 +25,7 @@ class Following(IntEnum):
     WORD = 2
 
 
-class Request(Struct, array_like=True):
+class CommandRequest(Struct, array_like=True):
     """Consecutive commands of one client, with the state of its session. A client has one request at a time."""
 
     commands: list[list[bytes]]
@@ -57,33 +57,33 @@ class Request(Struct, array_like=True):
         commands = self.commands if self.is_transaction else self.commands[:1]
         return any(words[0][:4].upper() == b"EVAL" for words in commands)
 
-    def sections(self) -> Iterator["Request"]:
+    def sections(self) -> Iterator["CommandRequest"]:
         section, size = replace(self, commands=[]), 0
         for words in self.commands:
             for position, word in enumerate(words):
                 if size > SECTION_BYTES:
                     section.following = Following.WORD if position else Following.COMMAND
                     yield section
-                    section, size = Request([], number=self.number), 0
+                    section, size = CommandRequest([], number=self.number), 0
                 if not position or not section.commands:
                     section.commands.append([])
                 section.commands[-1].append(word)
                 size += WORD_OVERHEAD_BYTES + len(word)
         yield section
 
-    def extend(self, section: "Request") -> None:
+    def extend(self, section: "CommandRequest") -> None:
         if self.following is Following.WORD:
             self.commands[-1] += section.commands.pop(0)
         self.commands += section.commands
         self.following = section.following
 
 
-class Requests(Struct, array_like=True):
+class ForwardedRequests(Struct, array_like=True):
     #: Identifies the process of the origin.
     boot: str
     #: The origin has all its replies up to this log index.
     seen_index: int
-    requests: list[Request]
+    requests: list[CommandRequest]
     #: The numbers of earlier requests that should not run any more, because their blocked clients have left.
     withdrawn: list[int] = []
 
@@ -103,14 +103,14 @@ class Reply(Struct, array_like=True):
     #: that many further pieces of the commit's replies. For a transaction, see `batch.is_for_origin`.
     outcomes: list[bytes | int] = []
     expiring: list[Expiring] = []
-    #: With `Request.is_tracked`: the versions that were read, and the keys that were changed.
+    #: With `CommandRequest.is_tracked`: the versions that were read, and the keys that were changed.
     tracked: tuple[dict[str, int], list[str]] | None = None
     #: The number of changes of keys, for the metrics.
     changes: int = 0
 
 
-unpack_requests = unpacker(Requests)
-#: Decodes the first piece of a commit's replies to `(Requests.boot, replies)`.
+unpack_requests = unpacker(ForwardedRequests)
+#: Decodes the first piece of a commit's replies to `(ForwardedRequests.boot, replies)`.
 unpack_replies = known_unpacker(tuple[str, list[Reply]])
 
 _CONSTANTS = {b"+OK\r\n": OK, b"$-1\r\n": None, b"_\r\n": None, b"*-1\r\n": NO_ARRAY}

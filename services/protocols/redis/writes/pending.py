@@ -12,14 +12,14 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
 from .late_replies import LATE_MS, catch_up, correct
-from .messages import Reply, Request, outcomes_of
+from .messages import CommandRequest, Reply, outcomes_of
 
 #: Arguments: the version of each key read, the keys changed, and the commit's log index.
 OnDone = Callable[[Mapping[str, int], Set[str], int], None]
 
 
 class Pending(Struct, eq=False):
-    request: Request
+    request: CommandRequest
     answered: asyncio.Future[list[Any]]
     on_done: OnDone | None
     #: The local time at which the request was queued.

@@ -13,7 +13,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.committing import FAILED_TOPIC
 
 from .link import FRAME, RECEIPT, Downlink, unpack_frame
-from .messages import Following, Request, Requests, unpack_requests
+from .messages import CommandRequest, Following, ForwardedRequests, unpack_requests
 from .writer import Writer
 
 #: A link is closed if it has stopped within a large request for this long. Its node has probably died.
@@ -22,7 +22,7 @@ INCOMPLETE_MS_MAX = 60_000
 
 class _Link(Downlink):
     #: The large request whose sections are arriving.
-    incomplete: Request | None = None
+    incomplete: CommandRequest | None = None
     heard_ms = 0
 
 
@@ -33,7 +33,7 @@ class Receiver:
         #: The term of the attributes below.
         self._term = 0
         self._writer: Writer | None = None
-        self._arrived: list[tuple[str, Requests]] = []
+        self._arrived: list[tuple[str, ForwardedRequests]] = []
         #: None stands for a closed link. It stays for the whole term, so that no late frame is accepted twice.
         self._links: dict[str, _Link | None] = {}
         #: The links that are owed a receipt, with their nodes.
@@ -44,7 +44,7 @@ class Receiver:
         node.pulse.listeners.append(self._close_stalled)
         self._on_opening(None)
 
-    def accept(self, node: str, message: Requests) -> None:
+    def accept(self, node: str, message: ForwardedRequests) -> None:
         """Takes requests for the current term. Call this only at the leader."""
         self._leads()
         self._arrived.append((node, message))
@@ -102,7 +102,7 @@ class Receiver:
         self._node.wake()
         if (data := link.receive(frame)) is None:
             return
-        message: Requests = unpack_requests(data)
+        message: ForwardedRequests = unpack_requests(data)
         requests = message.requests
         if requests and link.incomplete is not None and requests[0].number == link.incomplete.number:
             link.incomplete.extend(requests[0])

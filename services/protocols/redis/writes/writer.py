@@ -36,7 +36,7 @@ from ..views import Views
 from .batch import COMMANDS_MAX, Batch, Job, Verdict
 from .effects import commit_of
 from .long_write import LongWrite, Phase
-from .messages import ONE_WRITER_SINCE, SECTION_BYTES, Request, Requests
+from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, ForwardedRequests
 from .reservations import Reservations
 from .unapplied import Appended, Origin, Unapplied
 
@@ -83,7 +83,7 @@ class Writer:
         self._hold_ms_max = self._node.config.request_timeout_ms * 2 // 3
         self._set_gate()
 
-    def accept(self, node: str, message: Requests) -> None:
+    def accept(self, node: str, message: ForwardedRequests) -> None:
         for request in message.requests:
             key = node, message.boot, request.size() > SECTION_BYTES
             origin = self._origins.get(key) or self._origins.setdefault(key, Origin(*key, deque()))
@@ -261,7 +261,7 @@ class Writer:
         if write is self._long_write:
             self._abort(write, from_api(refused("internal")))
 
-    def _kill_script(self, request: Request) -> Any:
+    def _kill_script(self, request: CommandRequest) -> Any:
         """Implements `SCRIPT KILL`. Returns None if no script runs; the ordinary command then reports that."""
         write = self._long_write
         if write is None or write.phase is not Phase.RUNNING or not write.job.request.runs_script():
@@ -284,6 +284,6 @@ def _list_in_long_run(listing: Listing) -> None:
     raise NeedsLongRun
 
 
-def _is_kill(request: Request) -> bool:
+def _is_kill(request: CommandRequest) -> bool:
     words = () if request.is_transaction else request.commands[0]
     return len(words) == 2 and words[0].upper() == b"SCRIPT" and words[1].upper() == b"KILL"

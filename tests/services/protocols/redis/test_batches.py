@@ -10,7 +10,7 @@ from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Put
 from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from mufakat_server.services.cache.replicated.tables import kept_replies
 from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
-from mufakat_server.services.protocols.redis.writes.messages import Request
+from mufakat_server.services.protocols.redis.writes.messages import CommandRequest
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import Pushed, Refused, said
 
@@ -174,7 +174,7 @@ async def test_a_small_write_does_not_wait_for_all_large_values(redis):
     values = [b"x" * 1_000_000] * 12 + [b"small"]
     before = log.index
 
-    requests = [Request([[b"SET", b"%d" % number, value]]) for number, value in enumerate(values)]
+    requests = [CommandRequest([[b"SET", b"%d" % number, value]]) for number, value in enumerate(values)]
     await asyncio.gather(*(context.parts[Forwarder].submit(request).answered for request in requests))
 
     assert redis.cluster.machine.line("12").version - before <= 2

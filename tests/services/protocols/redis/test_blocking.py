@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.protocols.redis.client_state import waiters
-from mufakat_server.services.protocols.redis.client_state.subscription_table import Registry
+from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
 from mufakat_server.services.protocols.redis.client_state.waiters import Waiters
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
@@ -23,7 +23,7 @@ async def block(redis, node, *words):
     redis.cluster.log.advance(1)
     client.writer.write(said(*words))
     await eventually(lambda: count_blocked(redis) > before, within_s=10)
-    await redis.cluster.hosts[node].parts[Registry].flush()
+    await redis.cluster.hosts[node].parts[SubscriptionTable].flush()
     return client
 
 
@@ -161,7 +161,7 @@ async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined,
     await eventually(lambda: not count_blocked(redis), within_s=10)
 
     assert await client.together(("RPUSH", "jobs", "a"), ("LLEN", "jobs")) == [1, 1]
-    await redis.cluster.hosts["node2"].parts[Registry].flush()
+    await redis.cluster.hosts["node2"].parts[SubscriptionTable].flush()
     assert redis.cluster.machine.subscriptions.tables == {}
 
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.services.protocols.redis.connection import local_hits
-from mufakat_server.services.protocols.redis.resp.parser import Requests
+from mufakat_server.services.protocols.redis.resp.parser import CommandParser
 from mufakat_server.services.protocols.redis.session import Session
 from tests.services.protocols.redis.tools import said
 
@@ -83,7 +83,7 @@ async def test_the_number_of_known_reads_is_limited(client, monkeypatch):
 
 
 def test_only_exactly_one_command_is_parsed_as_a_single_command():
-    whole, parse = said("HSET", "k", "", "v"), Requests(lambda: (1024, 0)).parse_single
+    whole, parse = said("HSET", "k", "", "v"), CommandParser(lambda: (1024, 0)).parse_single
     assert parse(whole) == [b"HSET", b"k", b"", b"v"]
     others = [whole[:end] for end in range(len(whole))] + [whole + whole[:end] for end in range(1, len(whole) + 1)]
     assert not any(map(parse, [*others, said("GET", "a\r\nb"), b"PING\r\n", b"\r\n", b"*0\r\n"]))

@@ -47,7 +47,7 @@ async def test_an_unauthenticated_client_cannot_make_the_node_hold_a_large_comma
     connection.session.has_tokens = True
 
     client.writer.write(said("ECHO", LARGE)[:-2])
-    await eventually(lambda: connection._requests.total_bytes > len(LARGE))
+    await eventually(lambda: connection._parser.total_bytes > len(LARGE))
 
     assert budget.held_bytes == 0
     client.writer.write(b"\r\n")

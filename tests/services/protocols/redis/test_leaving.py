@@ -8,7 +8,7 @@ import pytest
 
 from mufakat_server.services.protocols.redis import listener as listener_module
 from mufakat_server.services.protocols.redis.connection import graceful_close
-from mufakat_server.services.protocols.redis.connection.abandoned_commands import Pauses
+from mufakat_server.services.protocols.redis.connection.abandoned_commands import AbandonedCommandDetector
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
 
@@ -162,15 +162,15 @@ async def test_only_go_redis_connections_without_state_are_closed_to_change_the_
 @pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close before the data is read")
 @pytest.mark.parametrize(("paused_s", "value"), [(0.5, b"old"), (1.5, None)])
 async def test_a_command_that_was_given_up_during_a_pause_does_not_run(redis, listener, client, paused_s, value):
-    pauses, now_s = redis.cluster.hosts["node1"].parts[Pauses], 0
-    pauses._time = lambda: now_s
-    pauses.tick()
+    detector, now_s = redis.cluster.hosts["node1"].parts[AbandonedCommandDetector], 0
+    detector._time = lambda: now_s
+    detector.tick()
     await client("PING")
 
     with socket.create_connection(("127.0.0.1", redis.ports["node1"])) as gone:
         gone.sendall(said("SET", "a", "old"))
     now_s = paused_s
-    pauses.tick()
+    detector.tick()
     assert "OK" == await client("SET", "b", "new"), "a client that still waits gets its reply"
     await eventually(lambda: len(listener._open) == 1)
 

@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.common.wire import pack_known
 from mufakat_server.services.protocols.redis.writes import link, messages
-from mufakat_server.services.protocols.redis.writes.messages import Following, Request
+from mufakat_server.services.protocols.redis.writes.messages import CommandRequest, Following
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -42,7 +42,7 @@ def test_each_message_arrives_once_although_frames_are_lost_repeated_and_reorder
 @pytest.mark.parametrize("section_bytes", [1, 40, 100, 10_000])
 def test_sections_restore_their_request(monkeypatch, section_bytes):
     monkeypatch.setattr(messages, "SECTION_BYTES", section_bytes)
-    request = Request([[b"w" * size] * (1 + size % 7) for size in range(20)], 3, watched={"a": 1}, number=5)
+    request = CommandRequest([[b"w" * size] * (1 + size % 7) for size in range(20)], 3, watched={"a": 1}, number=5)
 
     joined, *rest = request.sections()
     for section in rest:

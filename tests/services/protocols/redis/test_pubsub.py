@@ -9,7 +9,7 @@ from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.protocols.redis.client_state import subscription_table
-from mufakat_server.services.protocols.redis.client_state.subscription_table import Registry
+from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
 from mufakat_server.services.protocols.redis.pubsub import deliveries
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
@@ -68,7 +68,7 @@ async def test_subscribers_of_a_dead_node_are_not_counted(redis, client):
 async def test_a_node_removes_the_subscriptions_of_its_earlier_process(redis, client):
     redis.cluster.log.apply(SetSubscriptions("node2", ((CHANNEL, b"news", 5),)))
 
-    await redis.cluster.hosts["node2"].parts[Registry].flush()
+    await redis.cluster.hosts["node2"].parts[SubscriptionTable].flush()
 
     assert await client("PUBSUB", "CHANNELS") == []
 

@@ -30,7 +30,7 @@ _NO_PASSWORD = (
 def ping(session: Session, arguments: Arguments) -> Any:
     if len(arguments) > 2:
         raise RedisError("ERR wrong number of arguments for 'ping' command")
-    if session.is_subscribed:
+    if session.is_in_subscribed_mode:
         return [b"pong", *(arguments[1:] or [b""])]
     return arguments[1] if len(arguments) == 2 else "PONG"
 

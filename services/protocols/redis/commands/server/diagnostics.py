@@ -37,7 +37,7 @@ def slowlog(session: Session, arguments: Arguments) -> Any:
     ]
 
 
-@connection("monitor", 1, is_queued=False)
+@connection("monitor", 1, is_allowed_in_multi=False)
 def monitor(session: Session, arguments: Arguments) -> Any:
     with session.administering(arguments):
         if len(session.monitors) >= MONITORS_MAX:

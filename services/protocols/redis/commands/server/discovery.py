@@ -14,7 +14,7 @@ from ...table import Arguments, connection
 REPLICA_SUFFIX = b"mufakat-replica"
 
 
-@connection("sentinel", -2, is_queued=False)
+@connection("sentinel", -2, is_allowed_in_multi=False)
 async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
     sentinel, reached = session.call.context.parts[Sentinel], session.reached
     await sentinel.availability.is_complete.wait()

@@ -10,24 +10,24 @@ from mufakat_server.services.protocols.redis.resp import parser as module
 from mufakat_server.services.protocols.redis.resp.parser import (
     ARGUMENT_OVERHEAD_BYTES,
     TOO_LARGE,
+    CommandParser,
     ProtocolError,
-    Requests,
 )
 from tests.services.protocols.redis.tools import said
 
 
-def parser(bytes_max, free_arguments=0):
-    return Requests(lambda: (bytes_max, free_arguments))
+def new_parser(bytes_max, free_arguments=0):
+    return CommandParser(lambda: (bytes_max, free_arguments))
 
 
-def cut(requests, data, random=None):
+def cut(parser, data, random=None):
     """Feeds the data to the parser and returns all commands. With `random`, the data is fed in random chunks."""
     found, at = [], 0
     while at < len(data):
         size = random.randint(1, 400) if random else len(data)
-        requests.feed(data[at : at + size])
+        parser.feed(data[at : at + size])
         at += size
-        while (command := requests.next()) is not None or requests.chunks:
+        while (command := parser.next()) is not None or parser.chunks:
             found += [] if command is None else [command]
     return found
 
@@ -40,14 +40,14 @@ def test_commands_are_parsed_correctly_from_random_chunks(seed):
     sizes = [[random.choice([0, 1, 5, 100, 3_000]) for _ in range(random.randint(1, 5))] for _ in range(40)]
     sent = [list(map(random.randbytes, each)) for each in sizes]
 
-    requests = parser(bytes_max)
-    found = cut(requests, b"".join(said(*words) for words in sent), random)
+    parser = new_parser(bytes_max)
+    found = cut(parser, b"".join(said(*words) for words in sent), random)
 
     assert found == [
         words if sum(len(word) + ARGUMENT_OVERHEAD_BYTES for word in words) <= bytes_max else TOO_LARGE
         for words in sent
     ]
-    assert not requests.has_input
+    assert not parser.has_input
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -61,19 +61,19 @@ def test_a_pipeline_of_similar_commands_is_parsed_correctly(seed):
     sent[at] = random.choice([[b"GET", b"a"], [b"SET", b"a", b"x\r\ny"], [b"SET", b"a", b"x\r\n*3"], sent[at]])
     data = b"".join(said(*words) for words in sent)
 
-    assert cut(parser(100_000), data) == sent
+    assert cut(new_parser(100_000), data) == sent
     split = random.randrange(len(data))
-    requests = parser(100_000)
-    assert cut(requests, data[:split]) + cut(requests, data[split:]) == sent
+    parser = new_parser(100_000)
+    assert cut(parser, data[:split]) + cut(parser, data[split:]) == sent
 
 
 def test_a_bad_length_in_a_pipeline_fails_after_the_valid_commands():
-    requests = parser(100_000)
-    requests.feed(said("SET", "a", "b") * 9 + said("SET", "a", "b").replace(b"$3", b"$x") + said("SET", "a", "b") * 9)
+    parser = new_parser(100_000)
+    parser.feed(said("SET", "a", "b") * 9 + said("SET", "a", "b").replace(b"$3", b"$x") + said("SET", "a", "b") * 9)
 
-    assert [requests.next() for _ in range(9)] == [[b"SET", b"a", b"b"]] * 9
+    assert [parser.next() for _ in range(9)] == [[b"SET", b"a", b"b"]] * 9
     with pytest.raises(ProtocolError, match="bulk length"):
-        requests.next()
+        parser.next()
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_a_bad_length_in_a_pipeline_fails_after_the_valid_commands():
     ],
 )
 def test_inline_commands_are_parsed(line, words):
-    assert cut(parser(1_000), line) == [words]
+    assert cut(new_parser(1_000), line) == [words]
 
 
 @pytest.mark.parametrize(
@@ -108,21 +108,21 @@ def test_inline_commands_are_parsed(line, words):
 )
 def test_malformed_input_is_a_protocol_error(data, problem):
     with pytest.raises(ProtocolError, match=problem):
-        cut(parser(1_000), data)
+        cut(new_parser(1_000), data)
 
 
 def test_a_declared_length_allocates_no_memory():
     """The client declares a million arguments and 512 MB, but sends only 100 kB."""
-    requests = parser(1_000)
-    assert cut(requests, b"*1048576\r\n$536870912\r\n" + b"x" * 100_000) == []
-    assert requests.held_bytes == 0
+    parser = new_parser(1_000)
+    assert cut(parser, b"*1048576\r\n$536870912\r\n" + b"x" * 100_000) == []
+    assert parser.held_bytes == 0
 
 
 def test_a_long_argument_is_held_only_once():
     data = said("SET", "a", b"x" * 2_000_000)
 
     tracemalloc.start()
-    found = cut(parser(10_000_000), data, Random(1))
+    found = cut(new_parser(10_000_000), data, Random(1))
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
@@ -131,24 +131,24 @@ def test_a_long_argument_is_held_only_once():
 
 
 def test_many_arguments_are_parsed_in_several_calls_and_count_without_overhead():
-    requests = parser(50_000, 50_000)
-    requests.feed(said(*[b"a"] * 50_000))
+    parser = new_parser(50_000, 50_000)
+    parser.feed(said(*[b"a"] * 50_000))
 
-    assert [requests.next() for _ in range(3)] == [None, None, [b"a"] * 50_000]
+    assert [parser.next() for _ in range(3)] == [None, None, [b"a"] * 50_000]
 
 
-def outcomes(requests, packets):
+def outcomes(parser, packets):
     """Returns the commands and a final protocol error. Every other packet arrives while the parser has input."""
     found = []
     try:
         for first in range(0, len(packets), 2):
             for packet in packets[first : first + 2]:
-                requests.feed(packet)
-            while (command := requests.next()) is not None or requests.chunks:
+                parser.feed(packet)
+            while (command := parser.next()) is not None or parser.chunks:
                 found += [] if command is None else [command]
     except ProtocolError as error:
         return [*found, str(error)]
-    return [*found, requests.has_input, requests.held_bytes - requests.returned_bytes]
+    return [*found, parser.has_input, parser.held_bytes - parser.returned_bytes]
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -163,10 +163,10 @@ def test_the_fast_paths_agree_with_the_normal_parser(seed, monkeypatch):
     packets = [data[at : at + size] for at in range(0, len(data), size)]
 
     monkeypatch.setattr(module, "SPLIT_BYTES_MAX", random.choice([50, 500, 16_000]))
-    found = outcomes(parser(*limits), packets)
+    found = outcomes(new_parser(*limits), packets)
     monkeypatch.setattr(module, "SPLIT_BYTES_MAX", 0)
 
-    assert found == outcomes(parser(*limits), packets)
+    assert found == outcomes(new_parser(*limits), packets)
     assert TOO_LARGE == []
 
 
@@ -175,10 +175,10 @@ def test_the_fast_paths_agree_with_the_normal_parser(seed, monkeypatch):
     ids=["inline", "pipeline", "arguments"],
 )  # fmt: skip
 def test_input_that_needs_the_normal_parser_is_split_only_once(data):
-    requests = parser(10**6)
-    requests._split_commands = commands = Mock(wraps=requests._split_commands)
-    requests._split_arguments = arguments = Mock(wraps=requests._split_arguments)
+    parser = new_parser(10**6)
+    parser._split_commands = commands = Mock(wraps=parser._split_commands)
+    parser._split_arguments = arguments = Mock(wraps=parser._split_arguments)
 
-    cut(requests, data)
+    cut(parser, data)
 
     assert commands.call_count + arguments.call_count == 1
