@@ -15,11 +15,11 @@ from .parsers import (
     LOG_LEVELS,
     Address,
     join_address,
+    parse_absolute_path,
     parse_address,
     parse_choice,
     parse_cluster,
     parse_cluster_id,
-    parse_file,
     parse_folder,
     parse_groups,
     parse_host,
@@ -223,30 +223,32 @@ class Settings:
         secret=True,
     )
     auth_tokens_file: str = _setting(
-        "", "File with further access tokens, one per line. The node applies changes without a restart.", parse_file
+        "",
+        "File with further access tokens, one per line. The node applies changes without a restart.",
+        parse_absolute_path,
     )
     tls_cert: str = _setting(
         "",
         "PEM file with this node's certificate chain for clients. Setting it enables HTTPS. In certificate and key "
         f"paths, {NODE_PLACEHOLDER} is replaced by the node id.",
-        parse_file,
+        parse_absolute_path,
     )
-    tls_key: str = _setting("", "File with the private key of tls_cert.", parse_file)
+    tls_key: str = _setting("", "File with the private key of tls_cert.", parse_absolute_path)
     tls_ca: str = _setting(
         "",
         "File with the CA certificates that nodes and the CLI use to verify tls_cert. Empty: the system's trust "
         "store.",
-        parse_file,
+        parse_absolute_path,
     )
     peer_tls_cert: str = _setting(
         "",
         "File with this node's certificate for connections between nodes. It must contain the node id as a name. "
         "Setting it enables mutual TLS.",
-        parse_file,
+        parse_absolute_path,
     )
-    peer_tls_key: str = _setting("", "File with the private key of peer_tls_cert.", parse_file)
+    peer_tls_key: str = _setting("", "File with the private key of peer_tls_cert.", parse_absolute_path)
     peer_tls_ca: str = _setting(
-        "", "File with the CA certificates for peer_tls_cert. No other CA is accepted.", parse_file
+        "", "File with the CA certificates for peer_tls_cert. No other CA is accepted.", parse_absolute_path
     )
     tls_optional: bool = _setting(
         False, "If true, the node also accepts and makes connections without TLS. Use it while migrating to TLS."

@@ -106,7 +106,7 @@ def parse_flag(text: str) -> bool:
         raise ValueError(f"{text!r} is neither true nor false") from None
 
 
-def parse_file(text: str) -> str:
+def parse_absolute_path(text: str) -> str:
     """Parses a file path, which must be absolute."""
     if text and not text.startswith("/") and text[1:2] != ":":
         raise ValueError(f"{text!r} is not an absolute path; begin it with /, since nodes may run in another folder")

@@ -91,11 +91,11 @@ class WorldCluster:
     async def stop(self, node: str) -> None:
         await self.thaw(node)
         self._node(node).stop()
-        await self._wait(lambda: not self._node(node).runs, f"{node} has ended")
+        await self._wait(lambda: not self._node(node).is_running, f"{node} has ended")
 
     async def start(self, node: str) -> None:
         self._node(node).start()
-        await self._wait(lambda: self._node(node).serves, f"{node} answers")
+        await self._wait(lambda: self._node(node).is_serving, f"{node} answers")
 
     async def freeze(self, node: str) -> None:
         self._node(node).freeze()
@@ -122,7 +122,7 @@ class WorldCluster:
         return Failover(old, await self.leader(group), self.world.loop.time() - killed_s)
 
     def _leader(self, group: str) -> Node | None:
-        awake = sum(node.runs and not node.is_frozen for node in self.world.nodes.values())
+        awake = sum(node.is_running and not node.is_frozen for node in self.world.nodes.values())
         if 2 * awake <= len(self.nodes):
             raise ClusterFailed(
                 f"`{group}` cannot elect a leader: {awake} of {len(self.nodes)} nodes are running, but a majority is "

@@ -1,7 +1,7 @@
 """A simulated node with its computer: power, disk, clock, network address and process.
 
-    off ──power_on──> idle ──start──> runs ──stop, kill, exit──> idle
-     ^────────────────power_off──────────┘
+    off ──power_on──> idle ──start──> running ──stop, kill, exit──> idle
+     ^────────────────power_off─────────────┘
 
 The process runs `services.app.serve`, like a real node. After a kill, all its writes stay readable. After a power
 loss, synced data survives, together with a random part of the unsynced data.
@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from random import Random
 
@@ -66,9 +67,9 @@ class Node:
         #: The running node's internal state, including its Raft groups. None until the node has created it.
         self.context: NodeContext | None = None
         #: True once the node accepts clients. Only the next start resets it.
-        self.serves = False
+        self.is_serving = False
         #: The number of starts, and the times at which the node was killed or crashed.
-        self.lives = 0
+        self.start_count = 0
         self.deaths_us: list[int] = []
         self._stop: asyncio.Event | None = None
         self._suspended_us: int | None = None
@@ -80,18 +81,19 @@ class Node:
         self._is_to_start = False
 
     @property
-    def here(self) -> NodeContext | None:
-        """Alias of `context`, for programs written for earlier releases."""
-        return self.context
-
-    @property
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         """True if the node has a process, even a frozen one."""
         return self.process is not None
 
     @property
     def is_frozen(self) -> bool:
         return self.process is not None and self.process.state is State.FROZEN
+
+    # Earlier releases had these names. Programs reach them through `SimulatedCluster.world`.
+    here = property(attrgetter("context"))
+    lives = property(attrgetter("start_count"))
+    runs = property(attrgetter("is_running"))
+    serves = property(attrgetter("is_serving"))
 
     def start(self) -> None:
         """Starts the node. On a suspended computer, the start is delayed until `resume`.
@@ -108,10 +110,10 @@ class Node:
             return
         # Load the settings first, so that an error leaves no half-started node.
         settings = self.settings()
-        self.lives += 1
+        self.start_count += 1
         self._descriptors = self.host.descriptors_max
         self.context = None
-        self.serves = False
+        self.is_serving = False
         loop = self._loop
         process = self.process = loop.new_process(self.name, self.clock)
         self._network.place(process, self.host)
@@ -125,7 +127,7 @@ class Node:
             cpu_s=float,
             scheduler_counts=SchedulerCounts,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
-            random=Random(f"{self._seed} {self.name} {self.lives}"),
+            random=Random(f"{self._seed} {self.name} {self.start_count}"),
             files=self.disk.files,
             threads=self._threads.of(process),
             open_files_max=lambda: self.host.descriptors_max,
@@ -237,7 +239,7 @@ class Node:
         self.context = context
 
     def _on_serving(self) -> None:
-        self.serves = True
+        self.is_serving = True
 
     def _on_end(self, process: Process, serving: asyncio.Task[BaseException | None]) -> None:
         """Called when `serve` has finished. Ends the process 1 ms later, so that its remaining callbacks can run."""

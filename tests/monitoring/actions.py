@@ -63,7 +63,7 @@ def leader_first(world: World, group: str) -> list[Node]:
 
 def stop(world: World, node: Node) -> None:
     node.stop()
-    world.until(lambda: not node.runs, 60, f"{node.name} has stopped")
+    world.until(lambda: not node.is_running, 60, f"{node.name} has stopped")
 
 
 def restart(world: World, node: Node) -> None:

@@ -124,8 +124,8 @@ class Faults:
     def _stop(self, node: Node | None = None) -> Undo:
         node = node or self._any()
         self._tell(f"{node.name} is told to stop")
-        if node.serves:
-            self._told_us.setdefault((node.name, node.lives), self._world.loop.now_us)
+        if node.is_serving:
+            self._told_us.setdefault((node.name, node.start_count), self._world.loop.now_us)
         node.stop()
         return node.start
 

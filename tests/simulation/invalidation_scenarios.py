@@ -187,7 +187,7 @@ class OldLeaseScenario(InvalidationScenario):
         leader.stop()
         while True:
             await asyncio.sleep(LOOK_AGAIN_S)
-            if not leader.runs or world.leader("cache") not in (None, leader):
+            if not leader.is_running or world.leader("cache") not in (None, leader):
                 break
         leader.kill()
         leader.start()

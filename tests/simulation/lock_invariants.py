@@ -157,8 +157,8 @@ class LockInvariants:
         is_silent = node.name == self.run.nemesis.silent and node.name != replica.id
         if not is_silent and node.context is not None and node.context.boot == boot[1]:
             return
-        voters = replica.core.configuration.voters
-        if self.run.phase == "stopped" and 2 * sum(self.run.world.nodes[each].runs for each in voters) <= len(voters):
+        voters, nodes = replica.core.configuration.voters, self.run.world.nodes
+        if self.run.phase == "stopped" and 2 * sum(nodes[each].is_running for each in voters) <= len(voters):
             # The last nodes of a run cannot commit the removal of a waiter.
             return
         healed_us = self.run.healed_us

@@ -42,7 +42,7 @@ async def node_dies_while_its_client_waits(run: Run, probe: Client) -> bool:
     if probe.random.random() < 0.5:
         node.start()
     await asyncio.sleep(RESTART_S + CLEARED_US / 1_000_000 + ENTER_S)
-    if not node.runs:
+    if not node.is_running:
         node.start()
     return True
 

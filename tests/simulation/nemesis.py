@@ -95,12 +95,13 @@ class Nemesis(Faults):
     def stop_all(self) -> None:
         """Sends the stop signal to all nodes, while no fault is active."""
         for node in self._world.nodes.values():
-            self._told_us[node.name, node.lives] = self._world.loop.now_us
+            self._told_us[node.name, node.start_count] = self._world.loop.now_us
             node.stop()
 
     def is_any_stopping(self) -> bool:
         """Returns True if a node was told to stop and still runs. It may even serve, while it hands over clients."""
-        return any(node.runs and (node.name, node.lives) in self._told_us for node in self._world.nodes.values())
+        nodes = self._world.nodes.values()
+        return any(node.is_running and (node.name, node.start_count) in self._told_us for node in nodes)
 
     def cut_for_good(self) -> None:
         """Partitions a leader until all faults are healed, so that its messages are effectively lost."""
@@ -153,7 +154,7 @@ class Nemesis(Faults):
 
     def check_stop(self, node: Node) -> None:
         """Checks a node that has exited after a stop signal."""
-        now_us, told_us = self._world.loop.now_us, self._told_us.get((node.name, node.lives))
+        now_us, told_us = self._world.loop.now_us, self._told_us.get((node.name, node.start_count))
         if told_us is None or now_us - told_us >= PARTING_US:
             # The node may have run out of time for its cancellations. Treat this like a crash.
             node.deaths_us.append(now_us)
@@ -162,11 +163,11 @@ class Nemesis(Faults):
     def check_stops(self) -> None:
         """Checks that no node is still running too long after its stop signal."""
         for node in self._world.nodes.values():
-            if node.runs:
+            if node.is_running:
                 self._check_stop_time(node)
 
     def _check_stop_time(self, node: Node) -> None:
-        now_us, told_us = self._world.loop.now_us, self._told_us.get((node.name, node.lives))
+        now_us, told_us = self._world.loop.now_us, self._told_us.get((node.name, node.start_count))
         if told_us is not None and self._delayed_us[node.name] < told_us and now_us - told_us > STOP_US_MAX:
             self._run.fail(f"{node.name} took {(now_us - told_us) / 1_000_000} s to stop, and nothing kept it")
 

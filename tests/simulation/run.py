@@ -216,7 +216,7 @@ class Run:
         self._sleep(BEGUN_S)
         self._stopping = True
         self.nemesis.stop_all()
-        self._until(lambda: not any(each.runs for each in world.nodes.values()), STOP_S, "all nodes stop")
+        self._until(lambda: not any(each.is_running for each in world.nodes.values()), STOP_S, "all nodes stop")
         check_waits(self, waits)
         self.phase = "judged"
         check_locks(self)
@@ -362,7 +362,7 @@ class Run:
 def may_end(node: Node, failure: BaseException) -> bool:
     """Returns True if the node is allowed to exit with this error. A full disk is allowed only during startup."""
     if isinstance(failure, DiskFull):
-        return not node.serves
+        return not node.is_serving
     return isinstance(failure, StorageError) or getattr(failure, "errno", None) in END_ERRNOS
 
 

@@ -236,7 +236,7 @@ def test_own_pause_does_not_count_as_a_lack_of_progress(is_starting):
         if is_starting:
             node.kill()
             node.start()
-            world.until(lambda: node.serves, 5, "the node listens")
+            world.until(lambda: node.is_serving, 5, "the node listens")
 
         async def pause():
             await asyncio.sleep(0.05)

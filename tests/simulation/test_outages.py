@@ -49,7 +49,8 @@ def test_first_reads_after_an_outage_see_expired_values_and_held_locks(world, fa
 
     async def first_read(node):
         while True:
-            if node.serves and isinstance(reply := await (await connect(node))("MGET", "code", "http", "lock"), list):
+            reply = await (await connect(node))("MGET", "code", "http", "lock") if node.is_serving else None
+            if isinstance(reply, list):
                 return reply
             await asyncio.sleep(0.001)
 

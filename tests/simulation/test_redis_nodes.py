@@ -86,7 +86,7 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
     client = world.run(ask_without_reading())
     world.until(lambda: "serve a client of Redis" in [task.get_name() for task in process.tasks], 5, "a task serves")
     node.stop()
-    world.until(lambda: not node.runs, 10, "the node has stopped")
+    world.until(lambda: not node.is_running, 10, "the node has stopped")
 
     assert left == [[]] and client is not None
 

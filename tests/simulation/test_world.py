@@ -90,9 +90,20 @@ def test_node_started_on_a_hung_disk_serves_once_the_disk_resumes() -> None:
         node.disk.hang()
         node.start()
         world.sleep(5)
-        assert not node.serves
+        assert not node.is_serving
         node.disk.resume()
+        world.until(lambda: node.is_serving, 10, "it serves")
+
+
+def test_node_keeps_the_attribute_names_of_earlier_releases() -> None:
+    with mufakat_world(seed=10, groups=("lock",)) as world:
+        node = world.nodes["n1"]
+        node.kill()
+        assert (node.here, node.lives, node.runs) == (None, 1, False)
+        node.start()
+        assert (node.lives, node.runs, node.serves) == (2, True, False)
         world.until(lambda: node.serves, 10, "it serves")
+        assert node.here is node.context is not None
 
 
 def test_partition_also_applies_to_clients_and_nodes_created_later() -> None:
@@ -115,7 +126,7 @@ def test_node_with_invalid_settings_does_not_start() -> None:
         node.variables["MUFAKAT_HEARTBEAT_MS"] = "often"
         with pytest.raises(SettingsError):
             node.start()
-        assert not node.runs
+        assert not node.is_running
         del node.variables["MUFAKAT_HEARTBEAT_MS"]
         node.start()
         world.until_all_serve()
@@ -143,7 +154,7 @@ def test_world_records_unhandled_exceptions_and_node_crashes() -> None:
         assert "ZeroDivisionError" in world.failures[0]
         world.nodes["n1"].disk.fail_next_sync()
         acquire(world, "n2")
-        world.until(lambda: not world.nodes["n1"].runs, 10, "n1 ends")
+        world.until(lambda: not world.nodes["n1"].is_running, 10, "n1 ends")
         assert any(failure.startswith("n1 ended: ") for failure in world.failures)
 
 

@@ -71,7 +71,7 @@ class QueueContents:
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
         #: `(date_ms, id)` of the messages that are delayed until a date. Derived from the messages.
         self.dates: SortedSet[tuple[int, int]] = SortedSet()
-        #: The time of each queue's next cleanup (`Queue.due_ms`), in which the module `aging` removes expired items.
+        #: The time of each queue's next cleanup (`Queue.due_ms`), in which the module `expiry` removes expired items.
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
         #: Number of queues in `queue_calendar`.
         self.queues_due = 0
@@ -421,7 +421,7 @@ class QueueContents:
         self.set_due(queue, 0)
 
     def set_due(self, queue: Queue, due_ms: int) -> None:
-        """Sets the time at which `aging` next checks the queue. 0 means never."""
+        """Sets the time at which `expiry` next checks the queue. 0 means never."""
         if queue.due_ms:
             self.queue_calendar.clear(queue.name, queue.due_ms)
             self.queues_due -= 1

@@ -79,7 +79,7 @@ class DeadlineCalendar(Generic[Id]):
     def pop_due(self, now_ms: int) -> Id | None:
         """Removes and returns the id with the earliest deadline, or None if nothing is due at `now_ms`."""
         if not self._near and now_ms >> BUCKET_BITS > self._horizon:
-            self.begin(now_ms)
+            self.advance_horizon(now_ms)
         first = self._near.first()
         if first is None or first[0] > now_ms:
             self.quiet_until_ms = (self._horizon + 1) << BUCKET_BITS if first is None else first[0]
@@ -95,7 +95,7 @@ class DeadlineCalendar(Generic[Id]):
         number = self._far_numbers.first()
         return None if number is None else number << BUCKET_BITS
 
-    def begin(self, now_ms: int) -> None:
+    def advance_horizon(self, now_ms: int) -> None:
         """Makes the first non-empty future bucket current, or the bucket of `now_ms` if that comes earlier.
 
         `_near` must be empty.

@@ -146,8 +146,8 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
         match record:
             case ["group", next_id, next_receipt, time_ms, *added]:
                 store.next_id, store.next_receipt, store.time_ms = next_id, next_receipt, time_ms
-                store.calendar.begin(time_ms)
-                store.queue_calendar.begin(time_ms)
+                store.calendar.advance_horizon(time_ms)
+                store.queue_calendar.advance_horizon(time_ms)
                 store.forget_at_ms = (time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
                 if added:
                     store.has_more_idle, store.forget_at_ms = True, time_ms

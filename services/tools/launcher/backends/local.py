@@ -30,7 +30,7 @@ from ..redis_ports import REDIS_VARIABLE, redis_environ, redis_port
 from ..settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
 from ..topology import TOPOLOGIES, Node
 from .backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
-from .stop_script import keep_stop_script
+from .stop_script import ensure_stop_script
 from .wiping import holds_anything, wipe_nodes
 
 #: The nodes of a local cluster listen only on this address.
@@ -136,7 +136,7 @@ class LocalBackend(Backend):
         except OSError as error:
             raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
         try:
-            keep_stop_script(self._home)
+            ensure_stop_script(self._home)
             environ = self.node_environ(node)
             spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
         except OSError as error:

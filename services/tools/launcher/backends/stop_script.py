@@ -53,7 +53,7 @@ echo "No node is running in $PWD."
 """.replace("GRACE", f"{STOP_GRACE_SECONDS:.0f}")
 
 
-def keep_stop_script(home: Home) -> None:
+def ensure_stop_script(home: Home) -> None:
     """Writes the script unless it is up to date. A full disk must not prevent a start, so errors are ignored."""
     with contextlib.suppress(OSError):
         if not _is_current(home.stop_script_path):
