@@ -21,7 +21,8 @@ from typing import Any
 from aiohttp import web
 
 from mufakat_server.common.net.listener import ListenerRunner
-from mufakat_server.common.settings.config import Settings, load_settings
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Tasks, measure_loop_lag
 from mufakat_server.common.telemetry.logs import get_logger

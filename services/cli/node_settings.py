@@ -6,8 +6,9 @@ from pathlib import Path
 
 import click
 
-from mufakat_server.common.settings.config import Settings, SettingsError, load_settings
+from mufakat_server.common.settings.config import Settings, SettingsError
 from mufakat_server.common.settings.env_file import EnvFile, EnvFileError, read_env_file
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.common.settings.review import review_names, review_values
 from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX

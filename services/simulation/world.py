@@ -43,7 +43,8 @@ from unittest.mock import patch
 
 import structlog
 
-from mufakat_server.common.settings.config import Settings, load_settings
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.loading import load_settings
 
 from .clock import ComputerClock
 from .loop import Process, WorldLoop

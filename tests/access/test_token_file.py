@@ -8,7 +8,8 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
-from mufakat_server.common.settings.config import SettingsError, load_settings
+from mufakat_server.common.settings.config import SettingsError
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.services.app import create_app, serve
 from mufakat_server.services.base.node import token_watch
 from mufakat_server.services.base.node.environment import SYSTEM

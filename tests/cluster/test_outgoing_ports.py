@@ -9,7 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from mufakat_server.common.net import ports
-from mufakat_server.common.settings.config import SettingsError, load_settings
+from mufakat_server.common.settings.config import SettingsError
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
 from mufakat_server.services.protocols.http.listeners import listen_to
 from mufakat_server.services.tools.launcher import topology

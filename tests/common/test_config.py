@@ -1,8 +1,9 @@
-"""Tests the defaults, parsing and validation of settings (common/settings/config.py)."""
+"""Tests the defaults, parsing and validation of settings (common/settings)."""
 
 import pytest
 
-from mufakat_server.common.settings.config import SETTINGS, Settings, SettingsError, load_settings
+from mufakat_server.common.settings.config import SETTINGS, Settings, SettingsError
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.variable_names import COMMAND_VARIABLES
 
 SECRET = "a secret of many letters"

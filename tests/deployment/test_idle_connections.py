@@ -2,7 +2,7 @@
 
 import asyncio
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS

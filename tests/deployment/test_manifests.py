@@ -9,7 +9,8 @@ import yaml
 from docker.monitoring import kubernetes
 from docker.monitoring.grafana import files
 from docker.monitoring.server import FOLDER
-from mufakat_server.common.settings.config import Settings, load_settings
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.loading import load_settings
 from tests.cluster.tools import ROOT
 from tests.deployment.manifests import (
     KUBERNETES,

@@ -4,7 +4,7 @@ and client behaviours, at random intensity."""
 from random import Random
 from types import SimpleNamespace
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.requests.flow_control import CONTENDED_QUOTA, QUOTA
 from mufakat_server.services.protocols.redis.staging.changes import SLICE_STEPS

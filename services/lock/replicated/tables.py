@@ -13,7 +13,7 @@ from itertools import chain, islice
 from sys import intern
 from typing import Any
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from mufakat_server.common.structures.large_dict import PART_BITS, PART_MASK, NumberDict, TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
@@ -22,13 +22,7 @@ from .commands import Acquire
 from .limits import hold_bytes, waiter_bytes
 from .periods import DonePeriods
 from .records import Hold, Listener, Lock, Waiter
-
-#: The format version of the snapshot records. In version 1, a waiter had only one request.
-SNAPSHOT_VERSION = 2
-
-#: The default values of the last fields of `Hold` and `Waiter`. Version 7 of the log format added these fields.
-HOLD_LATER = ("", 0, 1)
-WAITER_LATER = (*HOLD_LATER, ())
+from .snapshots import SNAPSHOT_VERSION, decode_hold, decode_waiter, records_of
 
 #: Maximum number of holds and waiters of one owner that `may_close_a_cycle` examines.
 LOOKED_AT_MAX = 100
@@ -380,7 +374,7 @@ class LockTables:
 
         - `["lock", version, last token]`, plus the cluster time if an expired item is not removed yet.
         - `["hold", ...]` in token order, then `["waiter", ...]` in wait list order. They have the fields of `Hold`
-          and `Waiter`, without trailing defaults (`_without_defaults`).
+          and `Waiter`, without trailing defaults (see the module `snapshots`).
         - The records of `DonePeriods`.
         - `["unmoved", key, periods]` for each key in `unmoved`, with its periods from `done`.
         """
@@ -388,7 +382,7 @@ class LockTables:
         due_ms = self.next_due_ms()
         if (due_ms is not None and due_ms <= self.time_ms) or self.periods.has_old(self.time_ms):
             head.append(self.time_ms)
-        records = _records(head, self.holds.copy().values(), list(self.waiters.values()))
+        records = records_of(head, self.holds.copy().values(), list(self.waiters.values()))
         unmoved = [["unmoved", key, self.done.get(key, ())] for key in self.unmoved]
         return chain(records, self.periods.snapshot(), unmoved)
 
@@ -396,9 +390,9 @@ class LockTables:
         """Fills empty tables with the records of `snapshot`. Raises `ValueError` for an unknown record or version."""
         for table, *fields in records:
             if table == "hold":
-                self._index_hold(_decode_hold(fields))
+                self._index_hold(decode_hold(fields))
             elif table == "waiter":
-                self.restore_waiter(_decode_waiter(fields))
+                self.restore_waiter(decode_waiter(fields))
             elif table == "done":
                 self.bytes += self.periods.add(*fields)
             elif table == "unmoved":
@@ -422,42 +416,3 @@ class LockTables:
         if waiter.ttl_ms is not None:
             existing = replace(existing, ttl_ms=waiter.ttl_ms)
         self.change_waiter(existing, (*existing.listeners, *waiter.listeners))
-
-
-def _records(head: list[Any], holds: Iterable[Hold], waiters: list[Waiter]) -> Iterator[list[Any]]:
-    yield head
-    for hold in holds:
-        yield ["hold", *_without_defaults(astuple(hold), HOLD_LATER)]
-    for waiter in waiters:
-        yield ["waiter", *_without_defaults(astuple(waiter), WAITER_LATER)]
-
-
-def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Drops trailing fields that have their default value, so that older releases can read the record. `later` has
-    the defaults of the fields that were added later."""
-    if record[-len(later) :] == later:
-        return record[: -len(later)]
-    while record[-1] == later[-1]:
-        record, later = record[:-1], later[:-1]
-    return record
-
-
-def _decode_hold(fields: list[Any]) -> Hold:
-    """Decodes a hold. In snapshot version 1, `unheard` is missing: the waiter's id, if any, is its only item."""
-    hold = Hold(*fields)
-    unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
-    return replace(hold, node=intern(hold.node), unheard=unheard)
-
-
-def _decode_waiter(fields: list[Any]) -> Waiter:
-    """Decodes a snapshot record. Version 1 has no listeners: the waiter itself describes its only request."""
-    waiter = Waiter(*fields)
-    only = [waiter.id, waiter.exclusive, waiter.deadline_ms, waiter.node, waiter.boot]
-    listeners: Iterable[Iterable[Any]] = waiter.listeners or [only]
-    return replace(
-        waiter,
-        node=intern(waiter.node),
-        boot=intern(waiter.boot),
-        listeners=tuple(Listener(id, x, due, intern(node), intern(boot)) for id, x, due, node, boot in listeners),
-        also=tuple((key, exclusive) for key, exclusive in waiter.also),
-    )

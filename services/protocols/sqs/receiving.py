@@ -16,7 +16,7 @@ from mufakat_server.services.queue.local.consuming import consume, consumer_args
 from mufakat_server.services.queue.local.metrics import count_deliveries
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Dequeue, Receive
-from mufakat_server.services.queue.replicated.delivery_results import nothing_for
+from mufakat_server.services.queue.replicated.dequeuing import nothing_for
 
 from . import headers, shapes
 from .addresses import ACCOUNT, arn_of

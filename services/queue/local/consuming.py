@@ -26,7 +26,7 @@ from mufakat_server.services.base.replicated.machine import machine_of
 
 from ..replicated import queries
 from ..replicated.commands import Dequeue, GiveBack, Nack, Pop
-from ..replicated.delivery_results import nothing_for
+from ..replicated.dequeuing import nothing_for
 from ..replicated.life_cycle import QueueStore
 from .waiting import Waiter, WaitLists
 

@@ -17,10 +17,9 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from .capacity import Capacity, too_many_in_flight
 from .commands import Dequeue, Pop, Receive
-from .delivery_results import nothing_for, with_content
 from .life_cycle import QueueStore
 from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
-from .messages import IN_FLIGHT, READY, Consumer, Message
+from .messages import IN_FLIGHT, READY, SUSPECT_UNANSWERED, Consumer, Message
 from .state import Queue
 
 Answer = dict[str, Any]
@@ -143,3 +142,27 @@ class Dequeuer:
             "delivery": message.deliveries + 1,
             "queue": queue.name,
         }
+
+
+def with_content(delivery: Answer, message: Message) -> Answer:
+    """Adds the payload and headers to a delivery. Sets `suspect` if the message may have crashed its consumers."""
+    result = {**delivery, "payload": message.payload}
+    if message.details is not None and message.details.headers:
+        result["headers"] = message.details.headers
+    if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
+        result["suspect"] = True
+    return result
+
+
+def without_content(result: Answer) -> Answer:
+    """Returns the delivery without the fields that `with_content` adds."""
+    kept = {**result, "payload": b""}
+    kept.pop("headers", None)
+    kept.pop("suspect", None)
+    return kept
+
+
+def nothing_for(command: Dequeue | Pop) -> Answer:
+    if command.waits:
+        return {"waiting": True}
+    return {"messages": []} if isinstance(command, Dequeue) else {"ok": False, "reason": "empty"}

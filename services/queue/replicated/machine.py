@@ -26,8 +26,7 @@ from ..sweeps import apply as sweep_handlers
 from . import commands, delays, expiry, snapshots, sweeps
 from .arrivals import PLAIN, NewMessages
 from .capacity import Capacity
-from .delivery_results import with_content, without_content
-from .dequeuing import Dequeuer
+from .dequeuing import Dequeuer, with_content, without_content
 from .life_cycle import QueueStore
 from .limits import (
     DUE_ALONE_MAX,

@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from mufakat_server.common.settings.config import SettingsError, load_settings
+from mufakat_server.common.settings.config import SettingsError
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.parsers import join_address, parse_address, parse_flag
 from mufakat_server.common.settings.token_file import FILE_VARIABLE, read_lines, tokens_in
 from mufakat_server.common.settings.tokens import Token, admin_token

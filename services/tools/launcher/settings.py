@@ -12,7 +12,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from mufakat_server.common.settings.config import SETTINGS, Setting, SettingsError, load_settings
+from mufakat_server.common.settings.config import SETTINGS, Setting, SettingsError
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.parsers import parse_cluster_id
 from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.common.settings.token_file import FILE_VARIABLE

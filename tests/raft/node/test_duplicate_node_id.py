@@ -9,7 +9,8 @@ from aiohttp import web
 from structlog.testing import capture_logs
 
 from mufakat_server.common.net.tls import Tls
-from mufakat_server.common.settings.config import PEER_PORT_OFFSET, load_settings
+from mufakat_server.common.settings.config import PEER_PORT_OFFSET
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.raft.transport import duplicate_id
 from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id

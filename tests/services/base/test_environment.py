@@ -11,7 +11,8 @@ from unittest.mock import Mock
 import pytest
 from structlog.testing import capture_logs
 
-from mufakat_server.common.settings.config import Settings, load_settings
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.raft.group_identity import made_us
 from mufakat_server.raft.storage.backup import verify_backup

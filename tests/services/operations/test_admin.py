@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from prometheus_client.parser import text_string_to_metric_families
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.cluster_id import ClusterId

@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.raft.errors import NoLeader, Stopping
 from mufakat_server.raft.membership import Membership
 from mufakat_server.raft.storage import open_storage

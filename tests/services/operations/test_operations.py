@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from docs import tables
 from mufakat_server.common.net import parse_errors
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.app import create_app
 from mufakat_server.services.base.api.answers import Answer

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from mufakat._arguments import ssl_context_for
 from mufakat_server.common.net.tls import Tls, TlsFiles
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.services.base.node.tls_setup import DAY_SECONDS, encryption
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.access import _tls_context

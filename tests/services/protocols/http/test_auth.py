@@ -6,7 +6,7 @@ from aiohttp import web
 
 from mufakat_server.common.net.json_bodies import json_response
 from mufakat_server.common.net.middleware import request_middleware
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.api.errors import from_raft, refused

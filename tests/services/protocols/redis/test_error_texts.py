@@ -6,7 +6,7 @@ import pytest
 from redis import exceptions
 from redis.asyncio import Connection
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.services.base.api.errors import refused
 from tests.services.protocols.redis.test_differential import redis_server

@@ -8,7 +8,7 @@ from aiohttp.test_utils import TestClient
 from botocore.auth import SigV4Auth
 from botocore.credentials import Credentials
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Overloaded
 from mufakat_server.services.base.api.errors import refused

@@ -11,7 +11,7 @@ from aiohttp import ClientWebSocketResponse
 from aiohttp.test_utils import TestClient
 from msgspec import Struct
 
-from mufakat_server.common.settings.config import load_settings
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
