@@ -12,7 +12,7 @@ from bench.systems.redis import command
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from mufakat_server.services.protocols.redis.writes.batch import Batch
-from mufakat_server.services.protocols.redis.writes.effects import commit_of
+from mufakat_server.services.protocols.redis.writes.log_commands import conditional_write_of
 
 ELEMENTS = 200_000
 #: The command that adds an element to the key `K`. `N` is a random number, and `E` is a text of 14 bytes.
@@ -39,7 +39,7 @@ def memory_rows(port: int) -> Iterator[list[str]]:
                 staged.begin()
                 COMMANDS[words[0]].on_staged(staged, words)
                 sent += command(*words)
-            assert group.apply(commit_of(Batch(staged), "node1", "boot", group.index))["ok"]
+            assert group.apply(conditional_write_of(Batch(staged), "node1", "boot", group.index))["ok"]
             theirs_now = redis_bytes(port, sent)
         our, their = (resident_bytes() - ours) / ELEMENTS, (theirs_now - theirs) / ELEMENTS
         yield [f"`{add.split()[0]}`, {per_key:,} per key", f"{our:.0f} B", f"{their:.0f} B", f"{our / their:.2f}"]

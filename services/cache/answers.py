@@ -15,7 +15,7 @@ from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 
 from .layouts import json_of
-from .local.changes import GapReason
+from .local.change_feed import GapReason
 from .local.coherence import Coherence
 from .local.lines import LocalLine
 from .replicated.directory import State

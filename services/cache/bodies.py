@@ -12,9 +12,9 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.names import Name, check_name
 from mufakat_server.services.base.node.context import NodeContext
 
-from . import cursors
+from . import element_cursors
 from .databases import ESCAPE, is_escaped
-from .replicated.commands import KEYS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, TTL_MS_MAX, Change, Commit
+from .replicated.commands import KEYS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, TTL_MS_MAX, Change, ConditionalWrite
 from .replicated.machine import INTEGER_MAX, INTEGER_MIN
 from .replicated.tables.tags import TAGS_PER_LINE_MAX
 from .request_limits import limits_of
@@ -124,7 +124,7 @@ class LinesQuery(Struct, forbid_unknown_fields=True):
 class ElementsQuery(Struct, forbid_unknown_fields=True):
     key: Name
     cursor: Annotated[
-        Annotated[str, Meta(extra_json_schema={"pattern": cursors.PATTERN})] | None,
+        Annotated[str, Meta(extra_json_schema={"pattern": element_cursors.PATTERN})] | None,
         Meta(description="start here: `next`, `previous`, `cursor` or `rest` of an earlier response"),
     ] = None
     skip: Annotated[int, Meta(ge=0, le=INTEGER_MAX, description="the number of elements to skip")] = 0
@@ -175,7 +175,7 @@ def size_of(items: list[ItemBody], *keys: str) -> int:
     return values + sum([len(name) for item in items for name in (item.key, *item.tags)]) + sum(map(len, keys))
 
 
-def commit_of(context: NodeContext, body: CommitBody) -> Commit:
+def conditional_write_of(context: NodeContext, body: CommitBody) -> ConditionalWrite:
     versions = {key_of(context, key, "if_versions"): version for key, version in body.if_versions.items()}
     changes: list[Change] = []
     for item in body.items:
@@ -192,7 +192,7 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
         raise bad_request("The commit is empty; provide `items`, `delete` or `if_versions`.")
     if count > KEYS_MAX:
         raise bad_request(f"The request names {count} keys; at most {KEYS_MAX} are allowed.")
-    return Commit(tuple(versions.items()), tuple(changes), context.node_id)
+    return ConditionalWrite(tuple(versions.items()), tuple(changes), context.node_id)
 
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:

@@ -2,7 +2,7 @@
 
 A write validates its request, proposes one command and builds the response. The response always comes from the
 result of `apply`, never from a later read of the state machine. A cache *line* is a key with its value. See `reading`
-for reads, `listing` for lists of lines, and `watching` for change events.
+for reads, `line_listing` for lists of lines, and `watching` for change events.
 """
 
 from collections.abc import AsyncIterator
@@ -25,12 +25,12 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.machine import machine_of
 
 from . import GROUP, answers, bodies
-from .cursors import check_cursor
+from .element_cursors import check_cursor
 from .elements import elements_of
-from .eviction import watch_evictions
+from .eviction_settings import watch_evictions
 from .layouts import BITMAP
-from .listing import page_of, row_of
-from .local.changes import Changes
+from .line_listing import page_of, row_of
+from .local.change_feed import Changes
 from .local.coherence import Coherence
 from .local.filling import FillCoordinator
 from .local.history import PrefixHistory
@@ -193,7 +193,7 @@ async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | Not
 
     The request takes one log entry, unless it is large.
     """
-    command = bodies.commit_of(call.context, body)
+    command = bodies.conditional_write_of(call.context, body)
     result = await write(call, command, bodies.size_of(body.items, *body.delete, *body.if_versions))
     if "found" in result:
         result = {**result, "deleted": sum(result["found"][len(body.items) :])}

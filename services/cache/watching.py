@@ -25,7 +25,7 @@ from mufakat_server.services.base.api.operation import Event
 
 from .answers import Changed, End, Missed, Ready
 from .bodies import WatchQuery, key_of
-from .local.changes import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Changes, Gap, Position, Watcher
+from .local.change_feed import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Changes, Gap, Position, Watcher
 from .replicated.directory import Directory, State
 
 #: Idle time after which a heartbeat is sent.

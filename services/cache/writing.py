@@ -19,7 +19,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 
 from . import GROUP
 from .local.coherence import Coherence
-from .replicated.commands import KEYS_MAX, Commit, Piece, Put, PutItem, PutMany
+from .replicated.commands import KEYS_MAX, ConditionalWrite, Piece, Put, PutItem, PutMany
 from .replicated.directory import M
 from .replicated.uploads import in_pieces
 from .request_limits import LARGE_REQUESTS_SINCE, limits_of
@@ -62,7 +62,7 @@ async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
             may_batch = False
 
 
-async def _write_in_pieces(call: Call, command: Put | PutMany | Commit) -> dict[str, Any]:
+async def _write_in_pieces(call: Call, command: Put | PutMany | ConditionalWrite) -> dict[str, Any]:
     """Only the last entry has an effect, so only that one has the idempotency key."""
     for part in in_pieces(call.context.new_waiter_id(), command):
         if type(part) is Piece and not (result := await _send_piece(call, part))["ok"]:
@@ -164,8 +164,8 @@ class _Batch:
 def _on_result(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
     """Updates the metrics and lets this node serve the written values locally. Call this when the result arrives."""
     if answer["ok"]:
-        if isinstance(command, Commit | PutMany):
-            keys = [each[0] for each in (command.changes if isinstance(command, Commit) else command.items)]
+        if isinstance(command, ConditionalWrite | PutMany):
+            keys = [each[0] for each in (command.changes if isinstance(command, ConditionalWrite) else command.items)]
         else:
             keys = [command.key]
         context.metrics.served.cache_writes += len(keys)

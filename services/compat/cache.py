@@ -13,7 +13,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import EVICTED_PER_ENTRY_MAX
-from mufakat_server.services.cache.replicated.tables.recency import RecentLines
+from mufakat_server.services.cache.replicated.tables.lru_order import RecentLines
 
 from .conversion import Conversion
 
@@ -21,11 +21,11 @@ from .conversion import Conversion
 MACHINE = Conversion(
     moved=(
         "_admission", "_deadlines", "_directories", "_evictable", "_evicted", "_expired", "_fill_leases", "_is_spent",
-        "_keys", "_net_added", "_pinned", "_steps_left", "_tags", "_time_ms", "by_checksum", "field_deadlines",
+        "_keys", "_line_changes_left", "_net_added", "_pinned", "_tags", "_time_ms", "by_checksum", "field_deadlines",
     ),
     replaced=("_handlers", "_limit", "_lines", "_tag_bytes", "limits"),
     unused=(
-        "_is_frozen", "_last_commits", "_late_locks", "_removals", "_spared_from", "_uploads", "is_policy_set",
+        "_is_frozen", "_late_locks", "_removals", "_sender_results", "_spared_from", "_uploads", "is_policy_set",
         "key_events", "large", "offsets", "outages_ms", "policy", "precomputed", "replies", "scripts",
         "subscriptions", "unsettled",
     ),

@@ -16,7 +16,7 @@ from mufakat_server.services.base.replicated.machine import (
     Version0Rules,
 )
 from mufakat_server.services.base.replicated.versions import KNOWN
-from mufakat_server.services.cache import eviction, inspecting
+from mufakat_server.services.cache import diagnostics, eviction_settings
 from mufakat_server.services.cache import operations as cache_operations
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.compat.cache import Version0CacheMachine
@@ -65,7 +65,7 @@ SERVICES: dict[str, Service] = {
     "queue": Service(QueueMachine, Version0QueueMachine, queue_table, queue_operations.attach, run_leader_tasks),
     "cache": Service(
         CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach,
-        eviction.set_initial_policy, has_leases=True,
+        eviction_settings.set_initial_policy, has_leases=True,
     ),
 }  # fmt: skip
 
@@ -82,8 +82,8 @@ OPERATIONS = Table(
         *limits.operations,
         *connection_operations,
         *(each for service in SERVICES.values() for each in service.operations),
-        *eviction.operations,
-        *inspecting.operations,
+        *eviction_settings.operations,
+        *diagnostics.operations,
         *item_history_operations,
     ]
 )

@@ -9,9 +9,15 @@ from typing import Any, NamedTuple
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.base.replicated.limits import WhenFull
-from mufakat_server.services.cache.local import changes, coherence, filling
+from mufakat_server.services.cache.local import change_feed, coherence, filling
 from mufakat_server.services.cache.replicated import uploads
-from mufakat_server.services.cache.replicated.tables import fill_leases, kept_replies, last_commits, removals, scripts
+from mufakat_server.services.cache.replicated.tables import (
+    fill_leases,
+    kept_replies,
+    removals,
+    scripts,
+    sender_results,
+)
 from mufakat_server.services.lock.local.deadlocks import REMEMBERED_MAX
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
@@ -122,24 +128,26 @@ _CACHE = (
         "Bytes of the large writes that are being replicated in pieces.",
     ),
     FixedLimit(
-        "commit_senders_max", last_commits.SENDERS_MAX, "evicts",
+        "commit_senders_max", sender_results.SENDERS_MAX, "evicts",
         "Senders of Redis writes whose last result is stored for a retry, during an upgrade from log version 8.",
     ),
     FixedLimit(
         "node_waiting_max", filling.WAITING_MAX, "rejects",
         "Reads that wait for a fill at one node.", lambda fills: fills.waiting, filling.FillCoordinator,
     ),
-    FixedLimit("node_watchers_max", changes.WATCHERS_MAX, "rejects", "Watchers at one node.", len, changes.Changes),
     FixedLimit(
-        "node_watch_history_max", changes.HISTORY_MAX, "evicts",
+        "node_watchers_max", change_feed.WATCHERS_MAX, "rejects", "Watchers at one node.", len, change_feed.Changes
+    ),
+    FixedLimit(
+        "node_watch_history_max", change_feed.HISTORY_MAX, "evicts",
         "Changes from which a watch can resume. An older position gets a `gap` event.",
     ),
     FixedLimit(
-        "node_watch_buffer_max", changes.BUFFER_MAX, "evicts",
+        "node_watch_buffer_max", change_feed.BUFFER_MAX, "evicts",
         "Unread changes of one watcher. A slower watcher gets a `gap` event.",
     ),
     FixedLimit(
-        "node_watch_characters_max", changes.KEY_CHARACTERS_MAX, "evicts",
+        "node_watch_characters_max", change_feed.KEY_CHARACTERS_MAX, "evicts",
         "Total length of the keys in the watch history, and in the unread changes of one watcher.",
     ),
     FixedLimit(

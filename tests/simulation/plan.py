@@ -94,7 +94,7 @@ SLICES_STEPS = (SLICE_STEPS, 1_000, 300)
 LARGE_SHARE = 0.6
 #: Choices for the sizes in these seeds, by module in `services` and name. None keeps the real size.
 SIZES = {
-    "protocols.redis.writes.effects.PART_WEIGHT": (500, 1_550, 3_000),
+    "protocols.redis.writes.log_commands.PART_WEIGHT": (500, 1_550, 3_000),
     "protocols.redis.writes.long_write.PART_BYTES_MAX": (150, None, None),
     "protocols.redis.writes.batch.PIECE_BYTES": (100, None),
     "protocols.redis.writes.writer.BATCH_BYTES_MAX": (400, None, None),

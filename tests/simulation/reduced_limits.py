@@ -10,7 +10,7 @@ from unittest.mock import patch
 from mufakat_server.raft.requests import flow_control
 from mufakat_server.raft.snapshots.snapshotter import Snapshotter
 from mufakat_server.raft.transport import client
-from mufakat_server.services.cache.local import changes
+from mufakat_server.services.cache.local import change_feed
 from mufakat_server.services.protocols.redis.staging import changes as staging
 from mufakat_server.services.protocols.redis.writes import forwarder, writer
 from mufakat_server.services.simulation import sockets
@@ -29,8 +29,8 @@ def _may_take_snapshot(node: Any) -> bool:
 def planned_bounds(plan: Plan) -> Iterator[None]:
     alone_max, beside_max = plan.share
     bounds: list[tuple[Any, str, Any]] = [
-        (changes, "HISTORY_MAX", plan.history_max),
-        (changes, "BUFFER_MAX", plan.buffer_max),
+        (change_feed, "HISTORY_MAX", plan.history_max),
+        (change_feed, "BUFFER_MAX", plan.buffer_max),
         (flow_control, "QUOTA", alone_max),
         (flow_control, "CONTENDED_QUOTA", beside_max),
         (staging, "SLICE_STEPS", plan.slice_steps),

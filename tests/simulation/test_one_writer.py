@@ -11,7 +11,7 @@ from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.protocols.redis.staging import changes
 from mufakat_server.services.protocols.redis.staging.long_runs import NeedsLongRun
 from mufakat_server.services.protocols.redis.table import COMMANDS, NO_KEYS, Command
-from mufakat_server.services.protocols.redis.writes import effects, long_write, writer
+from mufakat_server.services.protocols.redis.writes import log_commands, long_write, writer
 from mufakat_server.services.protocols.redis.writes.unapplied import Origin
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
@@ -34,7 +34,7 @@ def world(monkeypatch):
     monkeypatch.setitem(COMMANDS, b"NAP", Command("nap", 2, "client", NO_KEYS, nap))
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)
     monkeypatch.setattr(changes, "SLICE_STEPS", 2_000)
-    monkeypatch.setattr(effects, "PART_WEIGHT", 2_000)
+    monkeypatch.setattr(log_commands, "PART_WEIGHT", 2_000)
     monkeypatch.setattr(large_commits, "SETTLED_PER_ENTRY_MAX", 2)
     with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
         world.until_all_serve()

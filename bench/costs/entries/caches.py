@@ -10,7 +10,7 @@ from mufakat_server.services.cache.replicated.commands import (
     Barrier,
     BeginLarge,
     Change,
-    Commit,
+    ConditionalWrite,
     DecideLarge,
     Delete,
     Fill,
@@ -37,7 +37,7 @@ from mufakat_server.services.cache.replicated.tables.tags import TAGS_PER_LINE_M
 from mufakat_server.services.cache.replicated.uploads import in_pieces
 from mufakat_server.services.protocols.redis.client_state.subscription_table import ROWS_PER_ENTRY_MAX
 from mufakat_server.services.protocols.redis.staging.changes import KEY_STEPS, SLICE_STEPS, SPLICE_STEPS
-from mufakat_server.services.protocols.redis.writes.effects import CHANGE_WEIGHT, PART_WEIGHT
+from mufakat_server.services.protocols.redis.writes.log_commands import CHANGE_WEIGHT, PART_WEIGHT
 
 MINUTE_MS = 60_000
 #: Number of cache lines in a case. Each line has the maximum number of tags, and no two lines share a tag.
@@ -82,7 +82,7 @@ def gone() -> Group:
     return group
 
 
-def evict(command: Put | Incr | PutMany | Commit) -> Ready:
+def evict(command: Put | Incr | PutMany | ConditionalWrite) -> Ready:
     """The size limit was lowered, so the cache is far above the limit."""
     group = full()
     group.machine.limits.set((("bytes_max", 1 << 20),))
@@ -96,7 +96,7 @@ def write_where_evicted() -> Ready:
     return Ready(group, (PutMany(tagged(TAGGED), "n1"),))
 
 
-def sweep(*commands: Barrier | Delete | Fill | FillMany | PutMany | Commit | SetClocks) -> Ready:
+def sweep(*commands: Barrier | Delete | Fill | FillMany | PutMany | ConditionalWrite | SetClocks) -> Ready:
     return Ready(gone(), commands, after_ms=2 * MINUTE_MS)
 
 
@@ -136,17 +136,17 @@ def load_scripts() -> Ready:
     group = Group(CacheMachine)
     for first in range(0, 16 * KEYS_MAX, KEYS_MAX):
         scripts = tuple(b"return %d" % number for number in range(first, first + KEYS_MAX))
-        group.apply(Commit((), (), "n1", "sender", first + 1, scripts))
+        group.apply(ConditionalWrite((), (), "n1", "sender", first + 1, scripts))
     large = tuple(b"-%d" % number + b"-" * (SCRIPTS_BYTES_MAX // 4 - 1_000) for number in range(4))
-    return Ready(group, (Commit((), (), "n1", "sender", 1 << 40, large),))
+    return Ready(group, (ConditionalWrite((), (), "n1", "sender", 1 << 40, large),))
 
 
 def scatter() -> Ready:
     group, count, change = Group(CacheMachine), 2 * SLICE_STEPS // SPLICE_STEPS, ("k", b"", None, (), False)
     elements = [b"x"] * 50 * count
-    group.apply(Commit((), (change,), "n1", edits=(("k", "list", None, [(0, 0, elements, elements)]),)))
+    group.apply(ConditionalWrite((), (change,), "n1", edits=(("k", "list", None, [(0, 0, elements, elements)]),)))
     splices = [(50 * number, 50 * number + 1, [b""], [b""]) for number in range(count)]
-    return Ready(group, (Commit((), (change,), "n1", edits=(("k", "list", "k", splices),)),))
+    return Ready(group, (ConditionalWrite((), (change,), "n1", edits=(("k", "list", "k", splices),)),))
 
 
 def written(count: int) -> tuple[Change, ...]:
@@ -155,7 +155,7 @@ def written(count: int) -> tuple[Change, ...]:
 
 def write_most() -> Ready:
     most = written(2 * SLICE_STEPS // KEY_STEPS)
-    return Ready(Group(CacheMachine), (Commit(tuple((key, 0) for key, *_ in most), most, "n1"),))
+    return Ready(Group(CacheMachine), (ConditionalWrite(tuple((key, 0) for key, *_ in most), most, "n1"),))
 
 
 def large_commit(step: int) -> Ready:
@@ -185,7 +185,8 @@ CASES = (
     Case("count where lines of 16 tags are evicted", (Incr,), partial(evict, Incr("k", 1, "n1")), is_slow=True),
     Case("write 1,000 lines of 16 tags where lines are swept", (PutMany,), partial(sweep, PutMany(tagged(0), "n1"))),
     Case(
-        "commit 1,000 such lines where lines are swept", (Commit,), partial(sweep, Commit((), changes(), "n1")),
+        "commit 1,000 such lines where lines are swept", (ConditionalWrite,),
+        partial(sweep, ConditionalWrite((), changes(), "n1")),
         is_slow=True,
     ),
     Case("write 1,000 lines of 16 tags where others are evicted", (PutMany,), write_where_evicted, is_slow=True),
@@ -204,9 +205,9 @@ CASES = (
     Case("10,000 lines have expired, 10,000 leases have ended", (), sweep, is_slow=True),
     Case("invalidate a tag and count its lines", (Invalidate,), invalidate),
     Case("give 500 leases back", (ReturnLeases,), give_back),
-    Case("load large scripts in the place of 16,000 small ones", (Commit,), load_scripts),
-    Case("change a large collection in as many places as allowed", (Commit,), scatter),
-    Case("commit as many keys as a batch may write", (Commit,), write_most, allowance=2),
+    Case("load large scripts in the place of 16,000 small ones", (ConditionalWrite,), load_scripts),
+    Case("change a large collection in as many places as allowed", (ConditionalWrite,), scatter),
+    Case("commit as many keys as a batch may write", (ConditionalWrite,), write_most, allowance=2),
     Case("begin a large commit where lines are swept", (BeginLarge,), partial(sweep, BeginLarge("n1")), is_slow=True),
     Case("stage a part of a large commit", (StagePart,), partial(large_commit, 1)),
     Case("decide a large commit", (DecideLarge,), partial(large_commit, 2)),

@@ -29,20 +29,22 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:     3   queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`
 #:     4   queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`
 #:     5   the upgrade of a log from version 0 to the current rules (see `AFTER_VERSION_0`)
-#:     6   cache: `Commit`
+#:     6   cache: `ConditionalWrite`
 #:     7   entries that batch several commands
 #:         queue: `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn`, `CancelMove`; message
 #:         groups, `dedup_id` and headers; `several` and `wall_ms` of `Dequeue`; `reason` of `Nack` and `Reject`;
 #:         new settings; labels; `begins` of `Configure` and `EnqueueBatch`; failure details in dead letters
 #:         lock: `AcquireMany`; `period`, `slots` and `take` of `Acquire`; `Release.done`
 #:     8   bounded work per entry
-#:         cache: `Barrier`, `SetSubscriptions`; the fields of `Commit` from `sender` on; `PINNED_FOREVER_SINCE`
+#:         cache: `Barrier`, `SetSubscriptions`; the fields of `ConditionalWrite` from `sender` on;
+#:         `PINNED_FOREVER_SINCE`
 #:         queue: `ReachDate`, `ChangeDelay`, `Receive`, dates of new messages; the rules for redriven and moved
 #:         messages (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`), suspect deliveries (`UNANSWERED_SINCE`)
 #:         and the TTL in dead-letter queues (`ARRIVAL_SINCE`)
 #:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
 #:     9   cache: every leader releases responses in log order (`ORDERED_SINCE`); `SetClocks`; the fields of
-#:         `Commit` from `missing` on; key tags (`KEY_TAGS_SINCE`); `Piece`, `Joined`; the commands of large commits;
+#:         `ConditionalWrite` from `missing` on; key tags (`KEY_TAGS_SINCE`); `Piece`, `Joined`;
+#:         the commands of large commits;
 #:         `SetEviction` and the rules of `POLICIES_SINCE`; `SetKeyEvents`, and messages of the kind `KEY_EVENT`
 #:         queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`; `group` and `dedup_id` of
 #:         `Schedule`; the rules `AGES_SINCE`, `HASHED_IDS_SINCE`, `SCOPE_SINCE` and `LIMITED_REDRIVE_SINCE`

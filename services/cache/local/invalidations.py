@@ -20,7 +20,7 @@ from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.requests.withheld_responses import IsDone
 
-from ..replicated.committing import BARRIER_TOPIC
+from ..replicated.conditional_writes import BARRIER_TOPIC
 from ..replicated.directory import M
 from ..replicated.line import Invalidated, Transition
 from ..replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC

@@ -18,9 +18,9 @@ from typing import Any
 from msgspec import Struct, field
 
 from .commands import BOOKKEEPING, DRAINING, ENQUEUING
+from .eviction_policies import CATEGORIES, RESERVE_DIVISOR, Policy
 from .limits import TAG_OVERHEAD_BYTES
 from .line import Line
-from .policies import CATEGORIES, RESERVE_DIVISOR, Policy
 
 #: The names of the limits, in the order of `Usage.total`.
 _LIMITS = ("lines_max", "bytes_max")
@@ -120,8 +120,8 @@ class Admission:
         before = counted(total, distinct_tags)
         after = counted(growth.added_to(total, protects, protects), tags_after)
         with_own = counted(growth.added_to(total, protects, _ALL), tags_after)
-        # A commit has the commands of several clients. Without this, producers would take the room that workers free
-        # in the same commit, and so fill the reserve.
+        # A conditional write has the commands of several clients. Without this, producers would take the room that
+        # workers free in the same write, and so fill the reserve.
         is_enqueuing = purpose == ENQUEUING and any(compress(growth.written.lines, protects))
         for position, name in enumerate(_LIMITS):
             limit = limits[name]

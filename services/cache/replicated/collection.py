@@ -16,8 +16,8 @@ from typing import cast, final
 
 from msgspec import Struct
 
-from .leaves import Found, Leaf, NarrowLeaf, joined
-from .leaves import Page as Page
+from .collection_leaves import Found, Leaf, NarrowLeaf, joined
+from .collection_leaves import Page as Page
 from .limits import COLLECTION_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES
 
 CHILDREN_MAX = 32

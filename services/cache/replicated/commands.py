@@ -17,7 +17,7 @@ from mufakat_server.services.base.replicated.envelope import Command, unpack_com
 from .collection import Splice
 from .subscriptions import Subscription
 
-#: Maximum number of keys in one `FillMany`, `PutMany` or `Commit`.
+#: Maximum number of keys in one `FillMany`, `PutMany` or `ConditionalWrite`.
 KEYS_MAX = 1000
 
 #: Maximum time to live: one year.
@@ -32,7 +32,7 @@ PutItem = (
     tuple[str, bytes, int | None, int | None] | tuple[str, bytes, int | None, int | None, tuple[str, ...]]
 )
 
-#: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `Commit`. A `value` of None removes the line.
+#: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `ConditionalWrite`. A `value` of None removes the line.
 #: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.
 #: The default policy evicts no pinned line. Before log version 8, only a line with an expiry can be pinned.
 Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
@@ -41,22 +41,22 @@ KEEP_VALUE = b""
 #: `ttl_ms` of a change that keeps the current expiry.
 KEEP_EXPIRY = -1
 #: `ttl_ms` of a removal that follows a write of the same key, such as `SET` and `DEL` in one transaction. Redis's
-#: `WATCH` must see this as a change, even if the key is missing both before and after the commit.
+#: `WATCH` must see this as a change, even if the key is missing both before and after the write.
 TRANSIENT = 0
 #: Like `TRANSIENT`, but Redis clients are not notified of a deletion. An example is the old key of a `RENAME`.
 MOVED = -2
 
 #: `(key, kind, base, splices)` writes a Redis collection, such as a list, to `key`. It starts from the elements that
-#: the key `base` had before the commit (no elements if `base` is None). Each splice then replaces a range of them.
+#: the key `base` had before the write (no elements if `base` is None). Each splice then replaces a range of them.
 Edit = tuple[str, str, str | None, list[Splice]]
 #: `(kind of subscription, channel, payload)` of a published message.
 Message = tuple[int, bytes, bytes]
-#: The kind of a message that is a keyspace notification. Commits have such messages from log version 9 on.
+#: The kind of a message that is a keyspace notification. Conditional writes have such messages from log version 9 on.
 KEY_EVENT = -1
 #: The `base` of an edit that continues the last edit of the previous `StagePart`. No key has this character.
 CONTINUED = "\1"
 
-#: The purposes of a commit, from the first that a full cache rejects to the last (see `admission`): it adds to a
+#: The purposes of a write, from the first that a full cache rejects to the last (see `admission`): it adds to a
 #: backlog; it stores data; it may be the record of a worker; it takes elements.
 ENQUEUING, STORING, BOOKKEEPING, DRAINING = range(4)
 
@@ -87,25 +87,25 @@ class PutMany(Struct, frozen=True):
     node: str
 
 
-class Commit(Struct, frozen=True):
+class ConditionalWrite(Struct, frozen=True):
     """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
     changes: one per key. A pinned line is unpinned if a change removes its expiry, or if a command other than
-        `Commit` writes it. A collection is always pinned.
-    sender, number: identify the commit, so that it is applied only once if it is retried.
+        `ConditionalWrite` writes it. A collection is always pinned.
+    sender, number: identify the write, so that it is applied only once if it is retried.
     scripts: Lua scripts to load, even if a version check fails. None removes all loaded scripts.
     absent_since: a log index. A key with version 0 must have been missing ever since that index.
     edits: collections to write. The key of each edit must also be in `changes`, with the value `KEEP_VALUE`.
-    messages: Pub/Sub messages, published if the commit succeeds.
-    subscriptions: if set, the commit fails unless the table of Pub/Sub subscriptions has this version.
+    messages: Pub/Sub messages, published if the write succeeds.
+    subscriptions: if set, the write fails unless the table of Pub/Sub subscriptions has this version.
     uses_reserve: the same as the purpose `DRAINING`, for log version 8.
     claims: has no effect. Nodes of release `b5d9ecf4` send it.
-    missing: `(key, log index)`. The commit fails if the key may have existed after that index.
+    missing: `(key, log index)`. The write fails if the key may have existed after that index.
     wall_ms: the Unix time from which each `ttl_ms` was counted, or 0. The line stores the sum as its expiry date.
-        Exactly the commits of Redis clients have this time.
-    copied_expiries: `(key, source)`. The change of `key` takes the expiry that `source` had before the commit.
+        Exactly the writes of Redis clients have this time.
+    copied_expiries: `(key, source)`. The change of `key` takes the expiry that `source` had before the write.
     replies: the replies for the clients of `node`, which has applied the log up to `seen_index` (`KeptReplies`).
-    purpose: the lowest purpose of the commit's Redis commands.
+    purpose: the lowest purpose of the write's Redis commands.
     claimed: the keys that are written because they were missing. They may be locks.
     """
 
@@ -149,8 +149,8 @@ class BeginLarge(Struct, frozen=True):
 
 
 class StagePart(Struct, frozen=True):
-    """Adds a part to the open large commit. The fields are those of `Commit`. If the key of the last edit is not in
-    `changes`, the next part continues that edit."""
+    """Adds a part to the open large commit. The fields are those of `ConditionalWrite`. If the key of the last edit
+    is not in `changes`, the next part continues that edit."""
 
     OP: ClassVar[str] = "stage_part"
     SINCE: ClassVar[int] = 9
@@ -311,7 +311,7 @@ class SetEviction(Struct, frozen=True):
 
 
 class SetKeyEvents(Struct, frozen=True):
-    """Sets the keyspace notifications that the leader adds to the commits of Redis clients. `flags` has the letters
+    """Sets the keyspace notifications that the leader adds to the writes of Redis clients. `flags` has the letters
     of Redis's `notify-keyspace-events`, without `A`. Empty flags turn these notifications off."""
 
     OP: ClassVar[str] = "key_events"
@@ -343,7 +343,7 @@ class SetClocks(Struct, frozen=True):
 
 
 COMMANDS: tuple[type[Command], ...] = (
-    Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
+    Put, PutMany, ConditionalWrite, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
     SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction, SetKeyEvents,
 )  # fmt: skip
 _BY_OP = {command.OP: command for command in COMMANDS}

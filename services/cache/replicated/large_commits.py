@@ -23,8 +23,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from .collection import Collection
 from .commands import CONTINUED, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
-from .committing import CommitStore, apply_edit, mismatch, version_of
-from .open_commit import OpenCommit, Progress, Removed, Written
+from .conditional_writes import ConditionalWriteStore, apply_edit, mismatch, version_of
+from .large_commit_state import LargeCommitState, Progress, Removed, Written
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied
 from .tables.key_tags import key_tag
@@ -39,7 +39,7 @@ RESERVED = {"ok": False, "reason": "overloaded", "detail": "A long command is us
 _NOT_OPEN = {"ok": False, "reason": "overloaded", "detail": "The large commit was discarded."}
 
 
-class LargeCommitStore(CommitStore):
+class LargeCommitStore(ConditionalWriteStore):
     def must_wait(self, command: Any, time_ms: int) -> bool:
         """Returns whether a command at this cluster time would disturb the large commit, or see a part of it."""
         large, read = self.large, read_names(command)
@@ -62,7 +62,7 @@ class LargeCommitStore(CommitStore):
         self._discard_undecided()
         if self.large is not None:
             return self._failed(context, dict(RESERVED))
-        self._set_large(OpenCommit(Progress(command.node, context.time_ms, self.outages_ms)))
+        self._set_large(LargeCommitState(Progress(command.node, context.time_ms, self.outages_ms)))
         return {"ok": True}
 
     def _stage_part(self, context: ApplyContext, command: StagePart) -> dict[str, Any]:
@@ -154,7 +154,7 @@ def _after_outage(written: Written, outage_ms: int) -> Written:
     return replace(written, expires_at=written.expires_at - outage_ms)
 
 
-def _take_messages(large: OpenCommit) -> list[Message]:
+def _take_messages(large: LargeCommitState) -> list[Message]:
     messages, size = [], 0
     for _ in range(min(SETTLED_PER_ENTRY_MAX, len(large.messages))):
         messages.append(large.messages.popleft())

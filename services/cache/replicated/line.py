@@ -7,9 +7,9 @@ A snapshot has these rows:
     ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
     ["key_events", flags]                                       see `SetKeyEvents`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
-    ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
+    ["commit", ...], ["removals", ...], ["script", ...]         see `SenderResults`, `Removals`, `Scripts`
     ["subscriptions", ...], ["piece", ...]                      see `Subscriptions`, `Uploads`
-    ["replies", ...], ["large", ...]                            see `KeptReplies`, `OpenCommit`
+    ["replies", ...], ["large", ...]                            see `KeptReplies`, `LargeCommitState`
     ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
     ["directory", node, state, node, state, ...]                the nodes that cache a line, with their MESI states;
                                                                 lines refer to these rows by number, from 0
@@ -33,8 +33,8 @@ from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .collection import Collection
 from .directory import Directories, Directory
+from .eviction_policies import PLAIN, basic_category
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
-from .policies import PLAIN, basic_category
 
 
 class Line(msgspec.Struct, frozen=True, gc=False):
@@ -63,7 +63,7 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     expiry_date_ms: int | None = None
     #: True if a Redis client has written the line as a lock with an expiry. An outage does not shorten its life.
     is_lock: bool = False
-    #: Decides which eviction policies may evict the line (see `policies`).
+    #: Decides which eviction policies may evict the line (see `eviction_policies`).
     category: int = PLAIN
 
     @property

@@ -17,7 +17,7 @@ from .commands import (
     COMMANDS,
     Barrier,
     BeginLarge,
-    Commit,
+    ConditionalWrite,
     DecideLarge,
     Delete,
     Fill,
@@ -38,12 +38,12 @@ from .commands import (
     StagePart,
     decode,
 )
-from .committing import ELEMENTS_PER_WORK, mismatch, version_of
+from .conditional_writes import ELEMENTS_PER_WORK, mismatch, version_of
 from .directory import I, M
+from .eviction_policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN, POLICIES_SINCE
+from .large_commit_state import Written
 from .large_commits import RESERVED, LargeCommitStore
 from .line import Line
-from .open_commit import Written
-from .policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN, POLICIES_SINCE
 from .store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX
 from .subscriptions import SUBSCRIPTIONS_TOPIC
 
@@ -64,7 +64,7 @@ class CacheMachine(LargeCommitStore):
         self._handlers: dict[type, Callable[[ApplyContext, Any], dict[str, Any]]] = {
             Put: self._put,
             PutMany: self._put_many,
-            Commit: self._commit_once,
+            ConditionalWrite: self._conditional_write_once,
             Fill: self._fill,
             FillMany: self._fill_many,
             Delete: self._delete,

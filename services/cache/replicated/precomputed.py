@@ -1,4 +1,4 @@
-"""Lets the leader skip the splices of its own commits, because it has already run them to compute the replies.
+"""Lets the leader skip the splices of its own writes, because it has already run them to compute the replies.
 
 The result of an edit depends only on its kind, its splices and its immutable base. A precomputed result is used only
 if all three match. So it does not matter who wrote the entry, or what has happened to the keys in the meantime.

@@ -9,11 +9,11 @@ from msgspec import convert
 from mufakat_server.common.structures.merge_sort import sorted_in_runs
 
 from .commands import Offsets
+from .eviction_policies import PINNED, POLICIES
+from .large_commit_state import LargeCommitState, Progress
 from .line import Line, decode_lines, encode_lines
-from .open_commit import OpenCommit, Progress
-from .policies import PINNED, POLICIES
 from .store import LineStore
-from .tables.recency import RECENCY
+from .tables.lru_order import RECENCY
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
 
@@ -37,7 +37,9 @@ class SnapshotStore(LineStore):
         if self.key_events:
             head.append(["key_events", self.key_events])
         head += [["dead", tag, index] for tag, index in self._tags.dead()]
-        kept = chain(self._last_commits.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows())
+        kept = chain(
+            self._sender_results.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows()
+        )
         kept = chain(kept, self.subscriptions.rows(), self._uploads.rows(), self.replies.rows())
         kept = chain(kept, () if self.large is None else self.large.rows())
         return chain(head, kept, encode_lines(directories, lines, pinned))
@@ -72,7 +74,7 @@ class SnapshotStore(LineStore):
             elif record[0] in _LEASE_TABLES:
                 self._fill_leases.restore_row(record)
             elif record[0] == "commit":
-                self._last_commits.restore_row(record)
+                self._sender_results.restore_row(record)
             elif record[0] == "removals":
                 self._removals.restore_row(record)
             elif record[0] == "piece":
@@ -81,7 +83,7 @@ class SnapshotStore(LineStore):
                 self.replies.restore_row(record)
             elif record[0] == "large":
                 if self.large is None:
-                    self._set_large(OpenCommit(convert(record[2:], Progress)))
+                    self._set_large(LargeCommitState(convert(record[2:], Progress)))
                 else:
                     self.large.restore_row(*record[1:])
             elif record[0] == "eviction":

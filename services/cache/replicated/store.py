@@ -5,7 +5,7 @@ Every change of a line goes through `_write`, `_touch` or `_drop`, which update 
 event. Lines are immutable, so a copy of the references is a point-in-time snapshot.
 
 Eviction removes the least recently used line. Only a write or a *fill* (a read through the Raft log) counts as use.
-A read that a node serves from its own memory does not. The policy decides which lines may go (`policies`).
+A read that a node serves from its own memory does not. The policy decides which lines may go (`eviction_policies`).
 
 A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
@@ -32,10 +32,10 @@ from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 from .admission import Admission
 from .commands import BeginLarge, Offsets
 from .directory import Directories, Directory, State
+from .eviction_policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
+from .large_commit_state import LargeCommitState, Written
 from .limits import LIMITS, TAG_OVERHEAD_BYTES
 from .line import Invalidated, Line, Statistics, Transition
-from .open_commit import OpenCommit, Written
-from .policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
 from .precomputed import Precomputed
 from .subscriptions import Subscriptions
 from .tables.checksum_order import ChecksumOrder
@@ -43,10 +43,10 @@ from .tables.chunked_dict import KeySet
 from .tables.deadlines import Deadlines, sweep_time_ms
 from .tables.fill_leases import FillLease, FillLeases
 from .tables.kept_replies import KeptReplies
-from .tables.last_commits import LastCommits
-from .tables.recency import RecentLines
+from .tables.lru_order import RecentLines
 from .tables.removals import REMOVALS_SINCE, Removals
 from .tables.scripts import Scripts
+from .tables.sender_results import SenderResults
 from .tables.tags import Tags
 from .uploads import Uploads
 from .used_names import count_keys
@@ -58,13 +58,13 @@ SWEPT_PER_ENTRY_MAX = 1000
 SWEPT_PER_KEY = 16
 #: Maximum evictions per entry. No entry writes more lines than this, so an entry can evict as many lines as it adds.
 EVICTED_PER_ENTRY_MAX = 1000
-#: Work budget of one entry, in *steps*. A step is about 4 us, such as the change of one line. Sweeping stops after
-#: `SWEEP_STEPS_MAX` steps, and eviction after `STEPS_MAX`. The command's own writes count, too, but are never cut
-#: short. Before log version 8 (the version of the log format), there is no budget.
-SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
-#: Adding or removing 2 tags costs one step. 8 tags cost one *work unit*. Work units are counted separately and are
-#: not part of the budget. They tell the node when to yield to the event loop or take a snapshot.
-TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
+#: Work budget of one entry, in *line changes* of about 4 us each. Sweeping stops after
+#: `SWEEP_LINE_CHANGES_MAX`, and eviction after `LINE_CHANGES_MAX`. The command's own writes count, too, but are never
+#: cut short. Before log version 8 (the version of the log format), there is no budget.
+SWEEP_LINE_CHANGES_MAX, LINE_CHANGES_MAX = 1_000, 2_500
+#: Adding or removing 2 tags costs one line change. 8 tags cost one *work unit*. Work units are counted separately and
+#: are not part of the budget. They tell the node when to yield to the event loop or take a snapshot.
+TAGS_PER_LINE_CHANGE, TAGS_PER_WORK = 2, 8
 #: A tag invalidation reports how many lines it affected. This count is exact only up to `COUNTED_MAX` lines (a few
 #: ms of work). Before log version 8, the limit is `COUNTED_PER_ENTRY_MAX`.
 COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
@@ -110,10 +110,12 @@ class LineStore:
         #: All keys, sorted by name and by checksum.
         self._keys: SortedSet[str] = SortedSet()
         self.by_checksum = ChecksumOrder()
-        #: Evictions and steps that remain for the current entry. Steps are unlimited before log version 8.
+        #: Evictions and line changes that remain for the current entry. Before log version 8, line changes are
+        #: unlimited.
         self._evictable = 0
-        self._steps_left: float = inf
-        #: `_is_spent`: the entry has used up its evictions or steps. `_net_added`: lines added minus lines evicted.
+        self._line_changes_left: float = inf
+        #: `_is_spent`: the entry has used up its evictions or line changes. `_net_added`: lines added minus lines
+        #: evicted.
         self._is_spent, self._net_added = False, 0
         self._directories = Directories()
         self._deadlines = Deadlines()
@@ -124,7 +126,7 @@ class LineStore:
         self.offsets: dict[str, Offsets] = {}
         self._tags = Tags()
         self._fill_leases = FillLeases()
-        self._last_commits = LastCommits()
+        self._sender_results = SenderResults()
         self._removals = Removals()
         self._uploads = Uploads()
         self.replies = KeptReplies()
@@ -138,7 +140,7 @@ class LineStore:
         self._evicted = 0
         self._expired = 0
 
-    def _set_large(self, large: OpenCommit | None) -> None:
+    def _set_large(self, large: LargeCommitState | None) -> None:
         self.large = large
         #: True while the large commit is undecided. Lines are then neither evicted nor swept for their expiry.
         self._is_frozen = large is not None and not large.progress.is_decided
@@ -171,7 +173,7 @@ class LineStore:
         """
         assert context.time_ms >= self._time_ms, "cluster time ran backward"
         self._time_ms = context.time_ms
-        self._steps_left = STEPS_MAX if context.version >= BOUNDED_SINCE else inf
+        self._line_changes_left = LINE_CHANGES_MAX if context.version >= BOUNDED_SINCE else inf
         # Most entries have nothing to sweep, so check before each call.
         lines_due, leases_due = self._deadlines.times, self._fill_leases.deadlines.times
         if (lines_due and lines_due[0] <= self._time_ms + self.outages_ms) or (self.outages_ms and self._late_locks):
@@ -195,7 +197,7 @@ class LineStore:
             if line.is_lock and line.expires_at is not None and line.expires_at > self._time_ms:
                 self._pinned[key] = replace(line, sweep_at=None)
                 self._late_locks.add((line.expires_at, key))
-                self._steps_left -= 1
+                self._line_changes_left -= 1
                 context.work += 1
             elif isinstance(self.unsettled.get(key), Written):
                 # The large commit has replaced this line in time, so clients must not be told that it has expired.
@@ -213,7 +215,7 @@ class LineStore:
             key = self._fill_leases.pop_due(context.time_ms) if self._may_sweep() else None
             if key is None:
                 return
-            self._steps_left -= 1
+            self._line_changes_left -= 1
             context.events.append((LEASE_ENDED_TOPIC, key))
 
     def _sweep_dead(self, context: ApplyContext, items_max: int) -> None:
@@ -224,7 +226,7 @@ class LineStore:
             self._drop_dead(context, self._lines[key])
 
     def _may_sweep(self) -> bool:
-        return self._steps_left > STEPS_MAX - SWEEP_STEPS_MAX
+        return self._line_changes_left > LINE_CHANGES_MAX - SWEEP_LINE_CHANGES_MAX
 
     # Changing lines
 
@@ -364,12 +366,12 @@ class LineStore:
     def _evict(self, context: ApplyContext) -> None:
         """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
 
-        Never evicts the last line that is evictable. An entry that has no steps left still evicts as many lines as
-        it added. Otherwise a few clients whose writes use up all steps could overfill the store, and the writes of
-        all other clients would be rejected.
+        Never evicts the last line that is evictable. An entry that has no line changes left still evicts as many
+        lines as it added. Otherwise a few clients whose writes use up all line changes could overfill the store, and
+        the writes of all other clients would be rejected.
         """
         while self._is_over():
-            self._is_spent = not self._evictable or self._steps_left <= 0
+            self._is_spent = not self._evictable or self._line_changes_left <= 0
             if not self._evictable or (self._is_spent and self._net_added <= 0):
                 return
             self._evictable -= 1
@@ -393,14 +395,15 @@ class LineStore:
 
     def _is_eviction_behind(self) -> bool:
         """Returns whether the store is so overfull that writes must be rejected. Call this only if `_is_spent`."""
-        # With unlimited steps (before log version 8), eviction keeps up with the line count, so it gets no margin.
-        spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
+        # With unlimited line changes (before log version 8), eviction keeps up with the line count, so it gets no
+        # margin.
+        spare_lines = 0 if self._line_changes_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
         return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
     def _emit(self, context: ApplyContext, transitions: list[Transition]) -> None:
         """Adds the transitions to `context.events`, which may keep the list, and counts their cost."""
         context.work += len(transitions)
-        self._steps_left -= len(transitions)
+        self._line_changes_left -= len(transitions)
         events = context.events
         if events and events[-1][0] is TRANSITION_TOPIC:
             events[-1][1].extend(transitions)
@@ -409,7 +412,7 @@ class LineStore:
 
     def _spend_on_tags(self, context: ApplyContext, tags: tuple[str, ...]) -> None:
         context.work += len(tags) // TAGS_PER_WORK
-        self._steps_left -= len(tags) // TAGS_PER_STEP
+        self._line_changes_left -= len(tags) // TAGS_PER_LINE_CHANGE
 
     # Queries
 

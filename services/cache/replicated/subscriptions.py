@@ -17,7 +17,7 @@ Subscription = tuple[int, bytes, int]
 
 #: Event topic: a `SetSubscriptions` command that was applied.
 SUBSCRIPTIONS_TOPIC = "cache.subscriptions"
-#: Event topic: the Pub/Sub messages that a `Commit` command published.
+#: Event topic: the Pub/Sub messages that a `ConditionalWrite` command published.
 MESSAGES_TOPIC = "cache.messages"
 
 

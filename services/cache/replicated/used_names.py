@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any
 
-from .commands import Barrier, Commit, Delete, Fill, FillMany, Incr, Invalidate, Joined, Put, PutMany
+from .commands import Barrier, ConditionalWrite, Delete, Fill, FillMany, Incr, Invalidate, Joined, Put, PutMany
 
 
 def tag_name(tag: str) -> str:
@@ -13,7 +13,7 @@ def tag_name(tag: str) -> str:
 
 
 def read_names(command: Any) -> Sequence[str]:
-    if isinstance(command, Commit):
+    if isinstance(command, ConditionalWrite):
         return [key for key, _ in command.versions]
     if isinstance(command, FillMany):
         return command.keys
@@ -23,8 +23,8 @@ def read_names(command: Any) -> Sequence[str]:
 def written_names(command: Any) -> Sequence[str]:
     if isinstance(command, Put | Delete | Incr):
         return (command.key,)
-    if isinstance(command, Commit | PutMany):
-        return [each[0] for each in (command.changes if isinstance(command, Commit) else command.items)]
+    if isinstance(command, ConditionalWrite | PutMany):
+        return [each[0] for each in (command.changes if isinstance(command, ConditionalWrite) else command.items)]
     if isinstance(command, Joined):
         return command.keys
     return (tag_name(command.tag),) if isinstance(command, Invalidate) else ()
@@ -32,7 +32,7 @@ def written_names(command: Any) -> Sequence[str]:
 
 def count_keys(command: Any) -> int:
     """Returns the number of keys that the command uses. It determines how many dead lines the entry frees."""
-    if isinstance(command, Commit):
+    if isinstance(command, ConditionalWrite):
         return len({*map(itemgetter(0), command.changes), *map(itemgetter(0), command.versions)})
     if isinstance(command, PutMany):
         return len(command.items)

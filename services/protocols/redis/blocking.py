@@ -21,9 +21,9 @@ from .resp.expiry_options import LONGEST_MS
 from .resp.numbers import double
 from .resp.replies import NO_ARRAY, RedisError
 from .session import Session
-from .staging.change import RowNotRead
 from .staging.changes import StagedChanges
 from .staging.long_runs import LongRun, NeedsLongRun
+from .staging.types import RowNotRead
 from .table import COMMANDS, Arguments, Command, OnStaged
 from .views import Views
 

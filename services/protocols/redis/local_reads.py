@@ -11,9 +11,9 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.reading import ORDERED_SINCE, Row, read_rows, wait_released
 
 from .staging.call import RedisCall
-from .staging.change import Listing, RowNotRead
 from .staging.changes import StagedChanges
 from .staging.long_runs import LongRun, NeedsLongRun
+from .staging.types import Listing, RowNotRead
 from .views import Views
 from .writes.batch import Batch, Job, Verdict
 from .writes.messages import CommandRequest, outcomes_of
@@ -33,7 +33,8 @@ class LocalReads:
 
     @property
     def is_atomic(self) -> bool:
-        """False if the leader may run an older release. Only a commit then proves that values existed together."""
+        """False if the leader may run an older release. Only a `ConditionalWrite` then proves that values existed
+        together."""
         return bool(self._node.machine.version >= ORDERED_SINCE)
 
     async def read(self, names: Sequence[str], run: Callable[[StagedChanges], Any]) -> tuple[Any, Mapping[str, int]]:

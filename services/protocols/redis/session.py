@@ -26,8 +26,8 @@ from .resp.key_names import name_of
 from .resp.redaction import shortened, unless_token
 from .resp.replies import RedisError
 from .staging.call import RedisCall
-from .staging.change import RowNotRead
 from .staging.changes import StagedChanges
+from .staging.types import RowNotRead
 from .table import Arguments, Command, find
 from .writes.forwarder import Forwarder
 from .writes.messages import CommandRequest

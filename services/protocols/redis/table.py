@@ -32,7 +32,7 @@ class Command:
     arity: int
     right: Right
     keys: KeyPositions = NO_KEYS
-    #: The implementations. `on_staged` works on keys, through a buffer of uncommitted changes. `on_session` gets the
+    #: The implementations. `on_staged` works on keys, through a buffer of staged changes. `on_session` gets the
     #: client's session. If both are set, `on_staged` runs in transactions and scripts, and `on_session` elsewhere.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None

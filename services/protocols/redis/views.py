@@ -34,7 +34,7 @@ class Views:
 
     @property
     def is_upgraded(self) -> bool:
-        """True if all group members support numbered commits, replicated scripts, collections and messages."""
+        """True if all group members support numbered writes, replicated scripts, collections and messages."""
         return bool(self._node.machine.version >= SetSubscriptions.SINCE)
 
     def open(

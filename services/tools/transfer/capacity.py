@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from math import ceil
 
 from mufakat_server.services.cache.replicated.admission import Usage
-from mufakat_server.services.cache.replicated.policies import CATEGORIES, POLICIES
+from mufakat_server.services.cache.replicated.eviction_policies import CATEGORIES, POLICIES
 
 #: Proposed limits leave room for this much growth, and are multiples of these steps.
 GROWTH_FACTOR = 1.25

@@ -11,8 +11,8 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.cache.databases import DATABASES, name_in
 from mufakat_server.services.cache.replicated.admission import Usage
+from mufakat_server.services.cache.replicated.eviction_policies import EXPIRING, PERMANENT, PINNED, PINNED_EXPIRING
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
-from mufakat_server.services.cache.replicated.policies import EXPIRING, PERMANENT, PINNED, PINNED_EXPIRING
 from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped
 from mufakat_server.services.protocols.redis.rdb.payloads import encode
 from mufakat_server.services.protocols.redis.rdb.stored import largest_element, stored_bytes

@@ -19,7 +19,7 @@ from mufakat_server.raft.errors import NoLeader, RaftError
 from mufakat_server.raft.peer_messages import PeerMessage
 from mufakat_server.services.base.replicated.envelope import Command, encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine, ServiceMachine
-from mufakat_server.services.cache.local.changes import Changes
+from mufakat_server.services.cache.local.change_feed import Changes
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.replicated.commands import Invalidate, Put, PutMany

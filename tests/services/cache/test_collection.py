@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from mufakat_server.services.cache.replicated import collection, leaves
+from mufakat_server.services.cache.replicated import collection, collection_leaves
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.protocols.redis.staging.drafts import MERGED_MAX, Draft
 
@@ -14,7 +14,7 @@ from mufakat_server.services.protocols.redis.staging.drafts import MERGED_MAX, D
 def small_nodes(monkeypatch):
     """A few hundred elements then give a tree of several levels."""
     for name, value in {"LEAF_COUNT_MAX": 4, "LEAF_BYTES_MAX": 60, "NARROW_MAX": 21}.items():
-        monkeypatch.setattr(leaves, name, value)
+        monkeypatch.setattr(collection_leaves, name, value)
     for name, value in {"SPARSE_COUNT": 1, "CHILDREN_MAX": 3, "ROW_BYTES_MAX": 200}.items():
         monkeypatch.setattr(collection, name, value)
 
@@ -51,7 +51,9 @@ def checked_height(node):
     if not isinstance(node, collection._Branch):
         keys, values = node.read(0, node.count)
         assert (node.first, node.size) == (keys[0], collection.size_of(keys, values))
-        assert node.count == 1 or (node.count <= leaves.LEAF_COUNT_MAX and node.size <= leaves.LEAF_BYTES_MAX)
+        assert node.count == 1 or (
+            node.count <= collection_leaves.LEAF_COUNT_MAX and node.size <= collection_leaves.LEAF_BYTES_MAX
+        )
         return 0
     assert [node] == collection._branches(node.children)
     (height,) = {*map(checked_height, node.children)}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.cache import bodies, watching
-from mufakat_server.services.cache.local import changes
+from mufakat_server.services.cache.local import change_feed
 from mufakat_server.services.cache.replicated import commands
 from mufakat_server.services.cache.replicated.directory import TRANSITIONS, Event, State
 from mufakat_server.services.cache.replicated.tables import tags
@@ -23,8 +23,8 @@ WORDS = " ".join(TEXT.split())
         f"takes up to {tags.TAGS_PER_LINE_MAX} `tags`",
         f"(seconds, both up to {bodies.WAIT_S_MAX})",
         f"for `lease_ttl` ({commands.LEASE_MS_DEFAULT // 1000} s) of cluster time",
-        f"did not take {changes.BUFFER_MAX:,} changes in time",
-        f"more than the last {changes.HISTORY_MAX:,} changes at this node",
+        f"did not take {change_feed.BUFFER_MAX:,} changes in time",
+        f"more than the last {change_feed.HISTORY_MAX:,} changes at this node",
         f"after {watching.HEARTBEAT_SECONDS:.0f} s of silence",
         f"takes nothing for {events.STALL_SECONDS_MAX:.0f} s is disconnected",
     ],

@@ -14,7 +14,7 @@ from mufakat_server.services.cache.replicated.commands import (
     KEEP_VALUE,
     STORING,
     BeginLarge,
-    Commit,
+    ConditionalWrite,
     DecideLarge,
     Fill,
     FillMany,
@@ -26,8 +26,8 @@ from mufakat_server.services.cache.replicated.commands import (
     SettleLarge,
     StagePart,
 )
+from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.policies import POLICIES
 from tests.services.cache.tools import Log, lines_of, observable
 
 HOUR_MS = 3_600_000
@@ -44,7 +44,7 @@ def changes(keys, value=b"1", ttl_ms=None):
 
 
 def redis_set(keys, value=b"1", ttl_ms=None, **fields):
-    return Commit((), changes(keys, value, ttl_ms), "node1", wall_ms=1, **fields)
+    return ConditionalWrite((), changes(keys, value, ttl_ms), "node1", wall_ms=1, **fields)
 
 
 def keys_of(log):
@@ -145,7 +145,8 @@ def test_producer_cannot_take_the_part_of_the_reserve_that_its_batch_frees():
     log.apply(redis_set("abcdefgh", purpose=DRAINING))
     swap = changes("a", None) + changes("z")
 
-    assert [log.apply(Commit((), swap, "n1", purpose=each))["ok"] for each in (ENQUEUING, STORING)] == [False, True]
+    writes = [ConditionalWrite((), swap, "n1", purpose=each) for each in (ENQUEUING, STORING)]
+    assert [log.apply(each)["ok"] for each in writes] == [False, True]
 
 
 def test_cache_that_is_full_at_a_change_of_the_policy_gets_one_reserve():
@@ -203,7 +204,8 @@ def random_command(rng, large):
             return SettleLarge()
         return DecideLarge(1, purpose) if large.progress.parts else StagePart(**fields)
     commands = [
-        Commit((), node="node1", purpose=purpose, **fields), Put(keys[0], b"2", "node2", rng.choice([None, HOUR_MS])),
+        ConditionalWrite((), node="node1", purpose=purpose, **fields),
+        Put(keys[0], b"2", "node2", rng.choice([None, HOUR_MS])),
         FillMany(keys, "node3"), Incr(keys[0], 1, "node1"), BeginLarge("node1"), Invalidate("all"),
         SetEviction(rng.choice([*POLICIES])),
     ]  # fmt: skip

@@ -2,7 +2,15 @@
 
 import pytest
 
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Delete, Fill, Incr, Put, PutMany
+from mufakat_server.services.cache.replicated.commands import (
+    KEYS_MAX,
+    ConditionalWrite,
+    Delete,
+    Fill,
+    Incr,
+    Put,
+    PutMany,
+)
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.tables.fill_leases import INVALIDATED_MAX
 from mufakat_server.services.cache.replicated.tables.key_tags import KEY_TAGS_SINCE, key_tag
@@ -12,7 +20,7 @@ TAGS = (key_tag("7"),)
 
 
 def deletion(keys):
-    return Commit((), tuple((str(key), None, None, (), False) for key in keys), "node1")
+    return ConditionalWrite((), tuple((str(key), None, None, (), False) for key in keys), "node1")
 
 
 CHANGES = [
@@ -21,7 +29,7 @@ CHANGES = [
     Put("7", b"2", "node1", tags=TAGS),
     Incr("7", 1, "node1"),
     PutMany((("6", b"2", None, None, TAGS), ("7", b"2", None, None)), "node1"),
-    Commit((), (("6", b"2", None, TAGS, False), ("7", b"2", None, (), False)), "node1"),
+    ConditionalWrite((), (("6", b"2", None, TAGS, False), ("7", b"2", None, (), False)), "node1"),
 ]
 
 

@@ -10,14 +10,21 @@ from mufakat_server.services.cache.replicated.commands import (
     KEEP_VALUE,
     MOVED,
     BeginLarge,
-    Commit,
+    ConditionalWrite,
     DecideLarge,
     Put,
     SetClocks,
     SetEviction,
     StagePart,
 )
-from mufakat_server.services.cache.replicated.policies import CLAIMED, EXPIRING, LOCK, PERMANENT, PINNED, PLAIN
+from mufakat_server.services.cache.replicated.eviction_policies import (
+    CLAIMED,
+    EXPIRING,
+    LOCK,
+    PERMANENT,
+    PINNED,
+    PLAIN,
+)
 from mufakat_server.services.cache.replicated.uploads import in_pieces
 from tests.services.log import Log
 
@@ -26,12 +33,14 @@ WALL_MS = 1_900_000_000_000
 PIECE, JOINED = in_pieces("upload", Put("joined", b"1", "n1"))
 COMMANDS = (
     RaiseVersion(9),
-    Commit((), (("old", b"1", 90_000, (), False), ("lock", b"1", 5_000, (), True)), "n1", wall_ms=WALL_MS),
-    Commit((), (("to", b"1", 7, (), False), ("old", None, MOVED, (), False)), "n1", copied_expiries=(("to", "old"),)),
-    Commit((), (("phantom", b"1", None, (), False),), "n1", missing=(("old", 1),)),
+    ConditionalWrite((), (("old", b"1", 90_000, (), False), ("lock", b"1", 5_000, (), True)), "n1", wall_ms=WALL_MS),
+    ConditionalWrite(
+        (), (("to", b"1", 7, (), False), ("old", None, MOVED, (), False)), "n1", copied_expiries=(("to", "old"),)
+    ),
+    ConditionalWrite((), (("phantom", b"1", None, (), False),), "n1", missing=(("old", 1),)),
     SetClocks(60_000, (("n1", "boot", -5, WALL_MS),)),
     SetEviction("volatile-lru", is_initial=True),
-    Commit(
+    ConditionalWrite(
         (), (("nx", b"1", None, (), False),), "n1", wall_ms=WALL_MS, replies=b"replies", purpose=BOOKKEEPING,
         claimed=("nx",),
     ),

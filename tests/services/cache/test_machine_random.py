@@ -12,7 +12,7 @@ from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
     Change,
-    Commit,
+    ConditionalWrite,
     Delete,
     Fill,
     FillMany,
@@ -63,8 +63,8 @@ class ReferenceCache:
                 return self._put_all(index, now, [(key, value, ttl, if_version, tags)], node)
             case PutMany(items, node):
                 return self._put_all(index, now, list(items), node)
-            case Commit():
-                return self._commit(index, now, command)
+            case ConditionalWrite():
+                return self._conditional_write(index, now, command)
             case Fill(key, node, lease_ms):
                 answer = self._fill(index, key, node)
                 return answer if answer["hit"] or not lease_ms else answer | self._lease(index, now, command)
@@ -119,7 +119,7 @@ class ReferenceCache:
         self._evict()
         return {"ok": True, "version": index, "state": "M"}
 
-    def _commit(self, index: int, now: int, command: Commit) -> dict[str, Any]:
+    def _conditional_write(self, index: int, now: int, command: ConditionalWrite) -> dict[str, Any]:
         for key, version in sorted(command.versions):
             if version != self._version(key):
                 return self._mismatch(key)
@@ -229,9 +229,11 @@ def draw(chance: Random, twin: ReferenceCache, ttls: tuple[int | None, ...]) -> 
             Delete(key, lease=token),
             Incr(key, chance.randrange(-5, 5), node, ttl),
             PutMany(tuple(map(item, some_keys())), node),
-            Commit((), tuple(map(change, some_keys())), node),
-            Commit(tuple((key, twin._version(key)) for key in some_keys()), tuple(map(change, some_keys())), node),
-            Commit(((key, version or 0), (chance.choice(KEYS), 0)), (change(key),), node),
+            ConditionalWrite((), tuple(map(change, some_keys())), node),
+            ConditionalWrite(
+                tuple((key, twin._version(key)) for key in some_keys()), tuple(map(change, some_keys())), node
+            ),
+            ConditionalWrite(((key, version or 0), (chance.choice(KEYS), 0)), (change(key),), node),
             FillMany((*some_keys(), key, key), node),
         ]
     )

@@ -3,14 +3,14 @@
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, MOVED, Commit, Put, decode
+from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, MOVED, ConditionalWrite, Put, decode
 from mufakat_server.services.cache.replicated.precomputed import Precomputed
 from tests.services.cache.tools import Log, observable
 
 
 def push(key="a", base="a", value=b"x", *, kind="list", ttl_ms=None, versions=(), others=()):
     edit = key, kind, base, [(0, 0, [b""] * 40, [value] * 40)]
-    return Commit(versions, ((key, KEEP_VALUE, ttl_ms, (), False), *others), "node1", edits=(edit,))
+    return ConditionalWrite(versions, ((key, KEEP_VALUE, ttl_ms, (), False), *others), "node1", edits=(edit,))
 
 
 def is_used(command, *, earlier=None, after_ms=0, has_lost_predecessor=False):

@@ -5,15 +5,15 @@ import pytest
 from mufakat_server.services.base.api import search
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.cache import reading
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, ConditionalWrite
 from mufakat_server.services.cache.replicated.tables.tags import TAGS_PER_LINE_MAX
 from tests.services.cache.tools import MISS, NODES
 
 
 @pytest.fixture
 def upgraded(cluster):
-    """A cluster that is upgraded to support `Commit`."""
-    cluster.log.apply(RaiseVersion(Commit.SINCE))
+    """A cluster that is upgraded to support `ConditionalWrite`."""
+    cluster.log.apply(RaiseVersion(ConditionalWrite.SINCE))
     return cluster
 
 

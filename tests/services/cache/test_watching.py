@@ -15,8 +15,8 @@ from aiohttp import ClientResponse
 from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFailed
 from mufakat_server.services.cache import watching
-from mufakat_server.services.cache.local import changes
-from mufakat_server.services.cache.local.changes import LAST_NUMBER, Changes, Gap
+from mufakat_server.services.cache.local import change_feed
+from mufakat_server.services.cache.local.change_feed import LAST_NUMBER, Changes, Gap
 from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.protocols.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
@@ -284,7 +284,7 @@ async def test_websocket_watch_ends_with_503_when_the_node_stops(cluster, is_beg
 
 
 async def test_watchers_are_counted_limited_and_removed_on_disconnect(cluster, monkeypatch):
-    monkeypatch.setattr(changes, "WATCHERS_MAX", 3)
+    monkeypatch.setattr(change_feed, "WATCHERS_MAX", 3)
     async with watch(cluster, "key=k"), watch(cluster, "key=k"), watch(cluster, "prefix=k"):
         assert cluster.metric("cache_watching") == 3
         assert (await cluster.get("/cache/watch?key=k", status=429))["reason"] == "quota"
@@ -323,7 +323,7 @@ def test_position_from_before_a_restore_is_reported_as_a_gap(node):
 
 
 async def test_slow_watcher_gets_a_gap_and_then_new_changes(node, monkeypatch):
-    monkeypatch.setattr(changes, "BUFFER_MAX", 3)
+    monkeypatch.setattr(change_feed, "BUFFER_MAX", 3)
     gaps = Counter()
     hub = Changes(node, gaps)
     watcher = hub.watch(key="k", prefix="", since=None)
@@ -339,7 +339,7 @@ async def test_slow_watcher_gets_a_gap_and_then_new_changes(node, monkeypatch):
 async def test_buffers_stay_bounded_with_a_slow_watcher(node, monkeypatch):
     """This covers the watcher's buffer, the history and the changes that are not dispatched yet."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX", "UNDELIVERED_MAX"):
-        monkeypatch.setattr(changes, bound, 10)
+        monkeypatch.setattr(change_feed, bound, 10)
     hub = Changes(node, Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
 
@@ -374,7 +374,7 @@ async def test_apply_cost_is_independent_of_the_number_of_watchers(node, monkeyp
     offers: list[int] = []
     offer = Changes._offer
     monkeypatch.setattr(Changes, "_offer", lambda *offered: (offers.append(1), offer(*offered)))
-    monkeypatch.setattr(changes.Watcher, "wants", None)
+    monkeypatch.setattr(change_feed.Watcher, "wants", None)
     hub = Changes(node, Counter())
     watchers = [hub.watch(key=None, prefix="", since=None) for _ in range(500)]
 
@@ -388,7 +388,7 @@ async def test_apply_cost_is_independent_of_the_number_of_watchers(node, monkeyp
         slices.append(len(offers) - before)
 
     assert in_the_turn == 0
-    assert max(slices) <= changes.DELIVERED_PER_SLICE_MAX
+    assert max(slices) <= change_feed.DELIVERED_PER_SLICE_MAX
     assert [len(watcher.take(10_000)) for watcher in watchers] == [100] * 500
 
 
@@ -409,7 +409,7 @@ async def test_changes_of_one_entry_are_numbered_across_event_batches(node):
 async def test_position_older_than_the_history_gets_a_gap_and_then_new_changes(node, monkeypatch):
     """The history can end in the middle of an entry. A watcher that resumes at its start gets all of it."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX"):
-        monkeypatch.setattr(changes, bound, 3)
+        monkeypatch.setattr(change_feed, bound, 3)
     hub = Changes(node, Counter())
     for node.log.index in (1, 2, 3):
         hub._on_transitions(written(node.log.index, 2))
@@ -423,7 +423,7 @@ async def test_position_older_than_the_history_gets_a_gap_and_then_new_changes(n
 
 
 async def test_length_of_the_keys_limits_the_history_and_the_unread_changes(node, monkeypatch):
-    monkeypatch.setattr(changes, "KEY_CHARACTERS_MAX", 300)
+    monkeypatch.setattr(change_feed, "KEY_CHARACTERS_MAX", 300)
     hub = Changes(node, Counter())
     slow, fast = (hub.watch(key=None, prefix="", since=None) for _ in range(2))
 

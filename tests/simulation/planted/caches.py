@@ -5,7 +5,7 @@ from tests.simulation.planted import Bug
 _COHERENCE = "services.cache.local.coherence:Coherence"
 _INVALIDATIONS = "services.cache.local.invalidations:Invalidations"
 _FILLING = "services.cache.local.filling:FillCoordinator"
-_CHANGES = "services.cache.local.changes:Changes"
+_CHANGES = "services.cache.local.change_feed:Changes"
 _MACHINE = "services.cache.replicated.machine:CacheMachine"
 _STORE = "services.cache.replicated.store:LineStore"
 
@@ -205,7 +205,7 @@ BUGS = (
     ),
     Bug(
         "changes_of_an_entry_have_one_position",
-        "services.cache.local.changes:_changes",
+        "services.cache.local.change_feed:_changes",
         "(transition.index, ordinal)",
         "(transition.index, number)",
         group="cache",

@@ -30,7 +30,7 @@ BUGS = (
     ),
     Bug(
         "redis_long_run_ignores_conflicts",
-        "services.protocols.redis.writes.effects:_Part.fill",
+        "services.protocols.redis.writes.log_commands:_Part.fill",
         "batch.versions() if staged.changes else ()",
         "()",
         group=TRANSACTIONS,

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from mufakat_server.common.settings.tokens import narrowed, page_in
 from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, key_in
-from mufakat_server.services.cache.key_listing import KeyListing
+from mufakat_server.services.cache.key_scan import KeyScan
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import wait_released, wait_settled
@@ -154,8 +154,8 @@ async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> l
         number, key = key_in(name)
         return number == database and key.startswith(allowed) and bool(fits(key))
 
-    listing, limits = KeyListing(session.call), limits_of(session.call.context)
-    names = await listing.collect(lambda store, after: _page(store, ranges, after), is_wanted, limits.items)
+    scan, limits = KeyScan(session.call), limits_of(session.call.context)
+    names = await scan.collect(lambda store, after: _page(store, ranges, after), is_wanted, limits.items)
     if names is None:
         raise RedisError(f"ERR {limits.exceeded('items', 'too many keys match, so use SCAN')}")
     keys: list[bytes] = []
@@ -208,7 +208,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
         following, names = scan_page(store, ranges, cursor, count)
         return names
 
-    lines = await KeyListing(session.call).page(find)
+    lines = await KeyScan(session.call).page(find)
     names = [line.key for line in lines if wanted is None or type_of(line.value) == wanted]
     return [b"%d" % following, [key for _, key in map(key_in, names) if fits(key)]]
 
@@ -226,7 +226,7 @@ async def randomkey(session: Session, arguments: Arguments) -> Any:
     # If there are many keys, start at a random position. If no key follows it, start at the first key.
     start = chr(random.randrange(0x20, 0x7F)) if count_keys(store, database, allowed) > KEYS_MAX else ""
     for after in (escaped(database, start.encode()) if database and start else start, ""):
-        lines = await KeyListing(session.call).page(partial(_page, ranges=ranges_of(database, allowed), after=after))
+        lines = await KeyScan(session.call).page(partial(_page, ranges=ranges_of(database, allowed), after=after))
         if lines:
             return key_in(random.choice(lines).key)[1]
     return None

@@ -15,7 +15,7 @@ from mufakat_server.services.cache.layouts import (
     score_of,
 )
 from mufakat_server.services.cache.replicated.collection import Splice
-from mufakat_server.services.cache.replicated.leaves import Found
+from mufakat_server.services.cache.replicated.collection_leaves import Found
 
 from ..blocking import blocks, pops
 from ..datatypes.containers import (

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, hashed
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
-from mufakat_server.services.cache.replicated.leaves import Found
+from mufakat_server.services.cache.replicated.collection_leaves import Found
 
 from ..resp.glob_patterns import PAIRS_PER_STEP, glob
 from ..resp.numbers import scan_words

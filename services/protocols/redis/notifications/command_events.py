@@ -13,10 +13,10 @@ from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE
 from mufakat_server.services.cache.replicated.line import Line
 
-from ..staging.change import StagedChange
 from ..staging.changes import StagedChanges
 from ..staging.drafts import Draft
 from ..staging.pacing import paced
+from ..staging.types import StagedChange
 from ..table import Arguments
 from .key_events import add_deletion, add_event
 

@@ -1,7 +1,7 @@
 """Parses the setting `notify-keyspace-events`, and adds keyspace notifications (*key events*) to staged changes.
 
 While the setting is off, each node derives `del`, `expired` and `evicted` from the changes of its replica
-(`services.protocols.redis.pubsub.channels`). While it is on, a commit also carries the events of its commands as
+(`services.protocols.redis.pubsub.channels`). While it is on, a write also carries the events of its commands as
 messages. These include `del`, so that it keeps its place among the other events.
 """
 
@@ -57,7 +57,7 @@ def messages_of(event: bytes, name: str, flags: str = "KE") -> list[Message]:
 
 
 def add_event(staged: StagedChanges, event: bytes, name: str) -> None:
-    """Adds an event to the commit if its class is on. `del` is always on, in both channels."""
+    """Adds an event to the staged changes if its class is on. `del` is always on, in both channels."""
     flags = "gKE" if event == b"del" else staged.key_events
     if _CLASS_OF[event] in flags:
         messages = messages_of(event, name, flags)

@@ -16,7 +16,7 @@ EXPIRIES = ("EX", "PX", "EXAT", "PXAT")
 
 class StoredTtl(int):
     """The remaining milliseconds of a stored line. A key that is written with this time to live gets exactly the
-    expiry of that line. A plain number would count from the commit, so each `RENAME` would extend the expiry."""
+    expiry of that line. A plain number would count from the write, so each `RENAME` would extend the expiry."""
 
     line: Line
 

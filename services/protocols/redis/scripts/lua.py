@@ -17,9 +17,9 @@ from mufakat_server.services.cache.replicated.tables.scripts import digest_of
 from mufakat_server.services.cache.request_limits import RequestLimits
 
 from ..resp.replies import REDIS_VERSION, RedisError, double_text, encode_in_pieces
-from ..staging.change import TooMuchWork
 from ..staging.changes import StagedChanges
 from ..staging.long_runs import NeedsLongRun
+from ..staging.types import TooMuchWork
 from .calls import call
 from .inputs import RESP, simple_form
 from .results import apply_tokens, line_of

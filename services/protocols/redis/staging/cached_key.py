@@ -9,15 +9,15 @@ from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.request_limits import limits_of
 
-from .change import RowNotRead
 from .changes import StagedChanges
+from .types import RowNotRead
 
 #: Maximum work of such a read. It cannot pause, so a longer read starts again in a task.
 HIT_STEPS_MAX = 2_000
 
 
 class CachedKey(StagedChanges):
-    """A node reuses this view for all such reads. It records no versions, because nothing is committed."""
+    """A node reuses this view for all such reads. It records no versions, because nothing is written."""
 
     _key = b""
     _line: Line | None = None

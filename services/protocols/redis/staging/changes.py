@@ -1,11 +1,11 @@
 """Provides the view of the keys that Redis commands read and write before their changes are replicated.
 
 A batch of commands runs in order on one `StagedChanges`, which reads rows (stored values with their versions) and
-collects the changes. These become one commit, which succeeds only if no row has a new version by then.
+collects the changes. These become one `ConditionalWrite`, which succeeds only if no row has a new version by then.
 All methods are synchronous, so the same code runs a command alone, in a pipeline, in `MULTI` and in a script.
 
 A *collection* is a value with elements, such as a list or hash. A *splice* replaces a range of its elements. A
-*draft* is a collection with its uncommitted splices. By default, no *pinned* key is evicted. *Messages* are for
+*draft* is a collection with its staged splices. By default, no *pinned* key is evicted. *Messages* are for
 Pub/Sub. A *long run* is a second attempt at a slow command, during which it may pause to let other tasks run.
 """
 
@@ -39,12 +39,12 @@ from ..resp.key_names import MEMOIZED_BYTES_MAX, memoized_name, name_of
 from ..resp.replies import RedisError
 from ..resp.values import from_json, to_json
 from .call import RedisCall
-from .change import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
 from .drafts import Draft
 from .due_fields import CHECK_STEPS, FIELD_STEPS, due_positions, removal_of
 from .intents import Intent
 from .long_runs import LongRun, NeedsLongRun
 from .savepoints import Savepoints
+from .types import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
 
 #: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice, a key and a message.
 ELEMENT_STEPS, SPLICE_STEPS, KEY_STEPS, MESSAGE_STEPS = 5, 30, 60, 200
@@ -77,7 +77,7 @@ class ScriptRunner(Protocol):
 
 
 class StagedChanges(Savepoints):
-    """The uncommitted changes of one batch of commands, on top of the stored rows.
+    """The staged changes of one batch of commands, on top of the stored rows.
 
     Args:
         find: returns the row of a key, or None if the key does not exist.
@@ -373,7 +373,7 @@ class StagedChanges(Savepoints):
                 ttl_ms = before.ttl_ms
             is_pinned |= before.stays_pinned(ttl_ms)
         elif ttl_ms == KEEP_EXPIRY and name not in self.versions:
-            # The next batch predicts the new expiry from this row, so the commit must check its version.
+            # The next batch predicts the new expiry from this row, so the write must check its version.
             self._row(name)
         is_claim = before is not None and before.is_claim and isinstance(stored, bytes) and before.value == stored
         self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned, None, is_claim))

@@ -1,4 +1,4 @@
-"""Tracks the uncommitted changes of a Redis collection, such as a list, so that only the changes go into the log.
+"""Tracks the staged changes of a Redis collection, such as a list, so that only the changes go into the log.
 
 Each change is a *splice*, `(start, stop, keys, values)`: new elements replace the positions from `start` to `stop`.
 """

@@ -1,6 +1,6 @@
 """Finds the hash fields whose deadline has passed (*due* fields), and computes the splices that remove them.
 
-Only the leader removes a field, by its own wall clock and with an ordinary commit. A node that finds a due field in
+Only the leader removes a field, by its own wall clock and with an ordinary write. A node that finds a due field in
 its replica passes the command to the leader. So once a client has seen a field expire, no node returns it again.
 """
 

@@ -13,10 +13,10 @@ from mufakat_server.services.cache.layouts import LIST, STREAM
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import BOOKKEEPING, DRAINING, ENQUEUING, KEEP_EXPIRY, STORING
-from mufakat_server.services.cache.replicated.policies import RESERVE_DIVISOR
+from mufakat_server.services.cache.replicated.eviction_policies import RESERVE_DIVISOR
 
-from .change import StagedChange
 from .drafts import Draft
+from .types import StagedChange
 
 #: In a full cache, the reserve has room for the records of this many stream reads without `COUNT`.
 READS_PER_RESERVE = 16

@@ -6,7 +6,7 @@ from typing import Any
 from mufakat_server.services.cache.reading import Row
 from mufakat_server.services.cache.replicated.commands import MOVED, Message
 
-from .change import StagedChange
+from .types import StagedChange
 
 #: A savepoint: its depth, the number of messages, and the number of changes so far.
 Mark = tuple[int, int, int]
@@ -21,7 +21,7 @@ class Savepoints:
     )  # fmt: skip
 
     # These three attributes exist only if `key_events` is set.
-    #: Returns the stored row of a key. The commit does not depend on that read.
+    #: Returns the stored row of a key. The conditional write does not depend on that read.
     peek: Callable[[str], Row | None]
     #: Called with this object and a key, after the due fields of that hash were removed.
     on_fields_expired: Callable[[Any, str], None]

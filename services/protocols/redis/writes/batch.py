@@ -16,9 +16,9 @@ from ..notifications.command_events import announce_command
 from ..resp.errors import from_api
 from ..resp.replies import NO_ARRAY, RedisError, encode, encode_in_pieces, encode_short
 from ..staging.call import RedisCall
-from ..staging.change import NotUpgraded, RowNotRead, TooMuchWork
 from ..staging.changes import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChanges
 from ..staging.long_runs import Abandoned, NeedsLongRun
+from ..staging.types import NotUpgraded, RowNotRead, TooMuchWork
 from ..table import COMMANDS, Arguments, Command, find
 from .messages import CommandRequest, Expiring, Reply
 
@@ -69,7 +69,7 @@ class Batch:
         self.replies: list[Reply] = []
         #: The further pieces of a long run's reply.
         self.pieces: list[bytes] = []
-        #: The conditions of the commit: the versions that each command has read, and `Commit.missing`.
+        #: The conditions of the write: the versions that each command has read, and `ConditionalWrite.missing`.
         self._versions: list[dict[str, int]] = []
         self.missing: list[tuple[str, int]] = []
         self._is_full = False

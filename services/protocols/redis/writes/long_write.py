@@ -19,11 +19,11 @@ from mufakat_server.services.cache.replicated.uploads import in_pieces
 
 from ..resp.glob_patterns import check_pattern
 from ..scripts.lua import Interpreter
-from ..staging.change import Listing
 from ..staging.long_runs import Abandoned, LongRun
+from ..staging.types import Listing
 from ..views import Views
 from .batch import Batch, Job
-from .effects import parts_of
+from .log_commands import parts_of
 from .reservations import LISTINGS_MAX, Reservations
 from .unapplied import Origin
 

@@ -100,7 +100,7 @@ class Expiring(Struct, array_like=True):
 class Reply(Struct, array_like=True):
     number: int
     #: The encoded reply to each command that ran. The origin sends the remaining commands again. A number stands for
-    #: that many further pieces of the commit's replies. For a transaction, see `batch.is_for_origin`.
+    #: that many further pieces of the entry's replies. For a transaction, see `batch.is_for_origin`.
     outcomes: list[bytes | int] = []
     expiring: list[Expiring] = []
     #: With `CommandRequest.is_tracked`: the versions that were read, and the keys that were changed.
@@ -110,7 +110,7 @@ class Reply(Struct, array_like=True):
 
 
 unpack_requests = unpacker(ForwardedRequests)
-#: Decodes the first piece of a commit's replies to `(ForwardedRequests.boot, replies)`.
+#: Decodes the first piece of an entry's replies to `(ForwardedRequests.boot, replies)`.
 unpack_replies = known_unpacker(tuple[str, list[Reply]])
 
 _CONSTANTS = {b"+OK\r\n": OK, b"$-1\r\n": None, b"_\r\n": None, b"*-1\r\n": NO_ARRAY}

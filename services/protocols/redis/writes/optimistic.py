@@ -1,7 +1,7 @@
 """Runs Redis writes on this node while a member of the group is too old for `ONE_WRITER_SINCE`.
 
-One batch at a time runs on the local replica, which may be stale. Its commit fails if a key has changed, and the
-batch runs again. Nodes of older releases work in the same way.
+One batch at a time runs on the local replica, which may be stale. Its conditional write fails if a key has changed,
+and the batch runs again. Nodes of older releases work in the same way.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.commands import DRAINING, Commit, SetSubscriptions
-from mufakat_server.services.cache.replicated.committing import FAILED_TOPIC
+from mufakat_server.services.cache.replicated.commands import DRAINING, ConditionalWrite, SetSubscriptions
+from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 from mufakat_server.services.cache.writing import write
 
@@ -28,13 +28,13 @@ from ..staging.changes import StagedChanges
 from ..staging.long_runs import LongRun
 from ..views import Views
 from .batch import COMMANDS_MAX, Batch, Job, Verdict
-from .effects import commit_of
+from .log_commands import conditional_write_of
 from .messages import ONE_WRITER_SINCE
 from .pending import Pending
 
 #: Maximum attempts: after conflicts, after conflicts of a long run, and after an unknown outcome.
 TRIES_MAX, LONG_TRIES_MAX, SENDS_MAX = 200, 20, 4
-#: A commit is one entry, which blocks every replica while it is applied. This limits its changed keys.
+#: A conditional write is one entry, which blocks every replica while it is applied. This limits its changed keys.
 CHANGES_MAX = 20_000
 #: If another node has lost a conflict, this node waits for this long, so that a distant node does not starve.
 COURTESY_SECONDS = 0.01
@@ -97,7 +97,7 @@ class OptimisticWriter:
                 await self._call.linearizable()
                 batch = await self._run(jobs, None)
             if jobs := batch.jobs:
-                await self._commit(batch)
+                await self._replicate(batch)
         except (ApiError, RaftError, RedisError) as error:
             self._fail(jobs, error)
 
@@ -130,7 +130,7 @@ class OptimisticWriter:
             else:
                 settle(pending.answered, [_NOT_UPGRADED])
 
-    async def _commit(self, batch: Batch) -> None:
+    async def _replicate(self, batch: Batch) -> None:
         staged = batch.staged
         if len(staged.changes) > CHANGES_MAX:
             raise _NOT_UPGRADED
@@ -153,13 +153,14 @@ class OptimisticWriter:
             self._losses += 1
 
     async def _send(self, batch: Batch) -> dict[str, Any]:
-        command = commit_of(batch, self._node.id, "", 0)
+        command = conditional_write_of(batch, self._node.id, "", 0)
         if not self._views.is_upgraded:
             for text in command.scripts:
                 self._views.scripts.load(text)
-            return await write(self._call, Commit(command.versions, command.changes, command.node))
+            return await write(self._call, ConditionalWrite(command.versions, command.changes, command.node))
         self._number += 1
-        newer = {name: Commit.ADDED[name] for name, since in Commit.FIELDS_SINCE.items() if since >= ONE_WRITER_SINCE}
+        defaults, fields_since = ConditionalWrite.ADDED, ConditionalWrite.FIELDS_SINCE
+        newer = {name: defaults[name] for name, since in fields_since.items() if since >= ONE_WRITER_SINCE}
         uses_reserve = command.purpose == DRAINING
         command = replace(command, sender=self._sender, number=self._number, uses_reserve=uses_reserve, **newer)
         if batch.missing:

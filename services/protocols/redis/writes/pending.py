@@ -14,7 +14,7 @@ from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 from .late_replies import LATE_MS, catch_up, correct
 from .messages import CommandRequest, Reply, outcomes_of
 
-#: Arguments: the version of each key read, the keys changed, and the commit's log index.
+#: Arguments: the version of each key read, the keys changed, and the write's log index.
 OnDone = Callable[[Mapping[str, int], Set[str], int], None]
 
 

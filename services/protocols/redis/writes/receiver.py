@@ -10,7 +10,7 @@ from mufakat_server.raft.driver import OPENING_TOPIC
 from mufakat_server.raft.peer_messages import Beacon
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.committing import FAILED_TOPIC
+from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC
 
 from .link import FRAME, RECEIPT, Downlink, unpack_frame
 from .messages import CommandRequest, Following, ForwardedRequests, unpack_requests

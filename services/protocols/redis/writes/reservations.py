@@ -13,8 +13,8 @@ from mufakat_server.services.cache.replicated.large_commits import LargeCommitSt
 from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
 
 from ..resp.glob_patterns import glob
-from ..staging.change import Listing
 from ..staging.changes import StagedChanges
+from ..staging.types import Listing
 
 #: A long write that lists more patterns than this reserves all keys.
 LISTINGS_MAX = 64

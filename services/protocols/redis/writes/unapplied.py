@@ -66,7 +66,7 @@ class Unapplied:
         self.batches: deque[Appended] = deque()
 
     def add(self, appended: Appended, edits: Iterable[Edit]) -> None:
-        """Adds the batch that has just run. `edits` are those of its commit."""
+        """Adds the batch that has just run. `edits` are those of its `ConditionalWrite`."""
         staged, precomputed = appended.batch.staged, {}
         for name, _, base, splices in edits:
             line, draft = None if base is None else self.line(staged.now_ms, base), staged.changes[name].value

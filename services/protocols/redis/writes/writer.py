@@ -30,11 +30,11 @@ from mufakat_server.services.cache.replicated.store import LineStore
 
 from ..resp.errors import from_api
 from ..resp.replies import NO_ARRAY, OK, RedisError
-from ..staging.change import Listing
 from ..staging.long_runs import NeedsLongRun
+from ..staging.types import Listing
 from ..views import Views
 from .batch import COMMANDS_MAX, Batch, Job, Verdict
-from .effects import commit_of
+from .log_commands import conditional_write_of
 from .long_write import LongWrite, Phase
 from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, ForwardedRequests
 from .reservations import Reservations
@@ -203,8 +203,8 @@ class Writer:
                 finally:
                     if verdict is not Verdict.RAN:
                         (self._blocked if verdict is Verdict.BLOCKED else self._long).append((origin, job))
-            commit = commit_of(batch, origin.node, origin.boot, origin.seen_index)
-            return encode_command(commit), commit.edits
+            write = conditional_write_of(batch, origin.node, origin.boot, origin.seen_index)
+            return encode_command(write), write.edits
         except Exception as error:
             log.error("a command failed", repr(type(error)), exc_info=error)
             return None, ()

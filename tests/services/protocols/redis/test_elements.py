@@ -9,7 +9,7 @@ import pytest
 
 from mufakat_server.services.cache.bodies import ElementsQuery
 from mufakat_server.services.cache.elements import PAGE_BYTES_MAX, elements_of
-from mufakat_server.services.cache.replicated import collection, leaves
+from mufakat_server.services.cache.replicated import collection, collection_leaves
 
 #: For each type: the commands that add and remove element number `n`, which contains `text`.
 COMMANDS = {
@@ -175,8 +175,10 @@ async def test_error_of_a_bad_cursor_says_what_to_do(read):
 
 def test_page_of_a_million_elements_opens_few_leaves(monkeypatch):
     large = collection.Collection("list").splice(0, 0, [b""] * 10**6, [b"x"] * 10**6)
-    opened, read = [], leaves.NarrowLeaf.read
-    monkeypatch.setattr(leaves.NarrowLeaf, "read", lambda leaf, *span: opened.append(leaf) or read(leaf, *span))
+    opened, read = [], collection_leaves.NarrowLeaf.read
+    monkeypatch.setattr(
+        collection_leaves.NarrowLeaf, "read", lambda leaf, *span: opened.append(leaf) or read(leaf, *span)
+    )
 
     page = elements_of(large, 1, ElementsQuery("k", skip=500_000))
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from mufakat_server.services.cache.replicated import store
-from mufakat_server.services.cache.replicated.commands import Commit, Fill, Incr, SetClocks
+from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Fill, Incr, SetClocks
 from tests.services.cache.tools import Log, observable
 from tests.services.protocols.redis.tools import redis_cluster
 
@@ -92,7 +92,7 @@ def test_deadlines_match_a_simple_model_with_outages_and_snapshots(seed, monkeyp
 
     for _ in range(300):
         key, ms = f"{choose.choice(('lock', 'value'))}{choose.randrange(8)}", choose.randrange(1, 500)
-        write = Commit((), ((key, b"1", ms, (), "lock" in key),), "node1", wall_ms=5)
+        write = ConditionalWrite((), ((key, b"1", ms, (), "lock" in key),), "node1", wall_ms=5)
         command = choose.choice([write, write, write, Fill(key, "node2"), SetClocks(ms, (("node1", "boot", 1, 2),))])
         twin = log.restored()
         assert log.apply(command, 20) == twin.apply(command, 20)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.cache.replicated.policies import POLICIES
+from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.helpers import eventually
 from tests.monitoring import actions

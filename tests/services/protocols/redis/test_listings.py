@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.services.cache.replicated import store
-from mufakat_server.services.cache.replicated.commands import Commit, Invalidate, Put, PutMany
+from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Invalidate, Put, PutMany
 from mufakat_server.services.protocols.redis.commands import keyspace
 
 COUNT_AND_WRITE = "local n = #redis.call('keys', 'a:*') redis.call('set', 'count', n) return n"
@@ -15,7 +15,7 @@ COUNT_AND_WRITE = "local n = #redis.call('keys', 'a:*') redis.call('set', 'count
 async def test_keys_follows_a_change_between_two_pages(redis, client, monkeypatch, change):
     log, page, names = redis.cluster.log, keyspace._page, [f"k{n:04}" for n in range(1500)]
     log.apply(PutMany(tuple((name, b"1", None, None, ("t",)) for name in names), "node2"))
-    rename = Commit((), (("a", b"1", None, (), False), (names[0], None, None, (), False)), "node2")
+    rename = ConditionalWrite((), (("a", b"1", None, (), False), (names[0], None, None, (), False)), "node2")
 
     def intrude():
         if change == "snapshot":

@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.raft.errors import NoLeader, NoQuorum
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.cache.replicated.commands import Commit, Delete, Put
+from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Delete, Put
 from tests.services.protocols.redis.test_batches import COUNT
 from tests.services.protocols.redis.tools import redis_cluster
 
@@ -48,7 +48,7 @@ async def test_a_commit_that_was_certainly_not_applied_returns_loading(redis, cl
 
 async def test_scripts_work_while_a_member_runs_an_earlier_release():
     """During a rolling upgrade, each node stores scripts locally until all members support replicated scripts."""
-    async with redis_cluster(version=Commit.FIELDS_SINCE["scripts"] - 1) as redis:
+    async with redis_cluster(version=ConditionalWrite.FIELDS_SINCE["scripts"] - 1) as redis:
         client, other = await redis.connect("node1"), await redis.connect("node2")
         digest = await client("SCRIPT", "LOAD", COUNT)
 

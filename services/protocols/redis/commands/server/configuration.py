@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache.databases import DATABASES
-from mufakat_server.services.cache.eviction import set_policy
+from mufakat_server.services.cache.eviction_settings import set_policy
 from mufakat_server.services.cache.replicated.commands import SetKeyEvents
-from mufakat_server.services.cache.replicated.policies import POLICIES
+from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from mufakat_server.services.cache.replicated.snapshots import SnapshotStore
 from mufakat_server.services.cache.request_limits import limits_of
 

@@ -1,7 +1,7 @@
 """Stores the cache lines (keys with their values) by key and in LRU order, and selects the next line to evict.
 
-Each category of lines (`policies`) has its own order. A log entry handles its keys in sorted order, so every order
-is sorted by `RECENCY`. Orders can therefore be merged, and a restore can rebuild them.
+Each category of lines (`eviction_policies`) has its own order. A log entry handles its keys in sorted order, so every
+order is sorted by `RECENCY`. Orders can therefore be merged, and a restore can rebuild them.
 """
 
 from bisect import bisect_right
@@ -15,8 +15,8 @@ from mufakat_server.common.structures.large_dict import PART_MASK, TextDict
 from ...layouts import TIMED_HASH
 from ..admission import Usage
 from ..collection import Collection
+from ..eviction_policies import CATEGORIES, PINNED, Policy
 from ..line import Line
-from ..policies import CATEGORIES, PINNED, Policy
 from .chunked_dict import CHUNK_MAX, ChunkedDict
 from .expiry_counts import ExpiringLines
 from .field_deadlines import FieldDeadlines

@@ -24,7 +24,7 @@ from .commands import Message
 
 
 class Written(Struct, frozen=True, gc=False):
-    """A line that a commit stores. `expires_at` is cluster time."""
+    """A line that a write stores. `expires_at` is cluster time."""
 
     key: str
     value: bytes | Collection
@@ -53,7 +53,7 @@ class Progress(Struct, array_like=True):
     seen_index: int = 0
 
 
-class OpenCommit(Struct):
+class LargeCommitState(Struct):
     progress: Progress
     #: The keys that the commit has read, until it is decided.
     names: dict[str, None] = {}
@@ -72,7 +72,8 @@ class OpenCommit(Struct):
     def rows(self) -> Iterator[list[Any]]:
         """Copies the state now, and returns an iterator that builds the rows."""
         tables = (self.names.copy(), self.tags.copy(), self.changes.copy(), self.messages.copy(), self.replies.copy())
-        return (["large", *row] for row in OpenCommit(deepcopy(self.progress), *tables, self.unfinished)._rows())
+        copy = LargeCommitState(deepcopy(self.progress), *tables, self.unfinished)
+        return (["large", *row] for row in copy._rows())
 
     def _rows(self) -> Iterator[tuple[Any, ...]]:
         yield "head", *to_builtins(self.progress)

@@ -1,4 +1,5 @@
-"""Applies a `Commit`: checks the versions of the keys that were read, and changes several lines atomically."""
+"""Applies a `ConditionalWrite`: checks the versions of the keys that were read, and changes several lines
+atomically."""
 
 from collections.abc import Callable, Iterable, Mapping
 from operator import itemgetter
@@ -8,13 +9,21 @@ from typing import Any
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
 
-from .admitting import AdmittingStore
 from .collection import Collection
-from .commands import DRAINING, KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Commit, Edit, SetClocks, StagePart
+from .commands import (
+    DRAINING,
+    KEEP_EXPIRY,
+    KEEP_VALUE,
+    MOVED,
+    TRANSIENT,
+    ConditionalWrite,
+    Edit,
+    SetClocks,
+    StagePart,
+)
 from .directory import I, M
-from .line import Line
-from .open_commit import Removed, Written
-from .policies import (
+from .eviction import EvictingStore
+from .eviction_policies import (
     CLAIMED,
     CLAIMED_BYTES_MAX,
     EXPIRING,
@@ -25,13 +34,15 @@ from .policies import (
     PINNED_EXPIRING,
     PLAIN,
 )
+from .large_commit_state import Removed, Written
+from .line import Line
 from .precomputed import Precomputed
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied
 from .tables.key_tags import KEY_TAGS_SINCE, key_tag
 from .tables.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 
-#: Event topic: `(log index, result)` of a commit that had no effect.
+#: Event topic: `(log index, result)` of a conditional write that had no effect.
 FAILED_TOPIC = "cache.commit_failed"
 #: Event topic: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
 BARRIER_TOPIC = "cache.barrier"
@@ -44,30 +55,30 @@ SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
 _KEY = itemgetter(0)
 
 
-class CommitStore(AdmittingStore):
-    def _commit_once(self, context: ApplyContext, command: Commit) -> dict[str, Any]:
-        kept = self._last_commits.find(command.sender, command.number) if command.sender else None
+class ConditionalWriteStore(EvictingStore):
+    def _conditional_write_once(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any]:
+        kept = self._sender_results.find(command.sender, command.number) if command.sender else None
         if kept is not None:
             return kept
         for text in command.scripts:
             self.scripts.load(text)
-        answer = self._conflict(context, command) or self._commit(context, command)
+        answer = self._conflict(context, command) or self._conditional_write(context, command)
         if command.sender:
             # The proposing node needs this time to check whether a written key expired before the result reached it.
             answer["time_ms"] = context.time_ms
             # Store the result for retries. A retry writes nothing, so its result has no `state`.
             kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
-            self._last_commits.keep(command.sender, command.number, kept)
+            self._sender_results.keep(command.sender, command.number, kept)
         return answer if answer["ok"] else self._failed(context, answer)
 
     def _failed(self, context: ApplyContext, answer: dict[str, Any]) -> dict[str, Any]:
         context.events.append((FAILED_TOPIC, (context.index, answer)))
         return answer
 
-    def _conflict(self, context: ApplyContext, command: Commit) -> dict[str, Any] | None:
-        """Returns the rejection of a commit whose reads are outdated, or None."""
+    def _conflict(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any] | None:
+        """Returns the rejection of a write whose reads are outdated, or None."""
         context.work += len(command.versions)
-        # The loops over a commit's keys inline `_row`, and call `_live` only for a line that can be dead.
+        # The loops over a write's keys inline `_row`, and call `_live` only for a line that can be dead.
         parts, pinned = self._lines.parts, self._pinned
         for key, version in sorted(command.versions, key=_KEY):
             line = pinned.get(key) or parts[hash(key) & PART_MASK].get(key)
@@ -88,7 +99,7 @@ class CommitStore(AdmittingStore):
         """Returns whether a missing key may have been written after this log index."""
         return self._removals.may_have_existed(key, after_index)
 
-    def _commit(self, context: ApplyContext, command: Commit) -> dict[str, Any]:
+    def _conditional_write(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any]:
         parts, pinned, rows, found = self._lines.parts, self._pinned, {}, []
         for change in command.changes:
             key = change[0]
@@ -119,7 +130,7 @@ class CommitStore(AdmittingStore):
     def _resolve(
         self,
         context: ApplyContext,
-        command: Commit | StagePart,
+        command: ConditionalWrite | StagePart,
         rows: Mapping[str, Line | None],
         edited: Mapping[str, Collection],
         find: Callable[[str], Line | None],
@@ -237,7 +248,7 @@ class CommitStore(AdmittingStore):
         if not tags:
             return set()
         context.spend(len(tags))
-        self._steps_left -= len(tags)
+        self._line_changes_left -= len(tags)
         counts = self._invalidate_lines(context, tags, exact=True)
         return {keys[tag] for tag, count in zip(tags, counts, strict=True) if count}
 

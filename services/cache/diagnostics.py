@@ -20,7 +20,7 @@ from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCom
 from . import GROUP
 from .databases import stored_prefixes
 from .layouts import type_of
-from .listing import current_machine
+from .line_listing import current_machine
 
 #: A request ends with the batch that reaches this number of keys. The client continues with the cursor.
 SCANNED_KEYS_MAX = 50_000

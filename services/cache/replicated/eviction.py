@@ -7,10 +7,10 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from .admission import Growth, counted
 from .commands import STORING, SetEviction
+from .eviction_policies import DEFAULT_POLICY, LOCK, POLICIES, POLICIES_SINCE
+from .large_commit_state import Written
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
 from .line import Line
-from .open_commit import Written
-from .policies import DEFAULT_POLICY, LOCK, POLICIES, POLICIES_SINCE
 from .snapshots import SnapshotStore
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
@@ -23,7 +23,7 @@ EVICTION_BEHIND = {
 _CHARACTER_BYTES_MAX = 4
 
 
-class AdmittingStore(SnapshotStore):
+class EvictingStore(SnapshotStore):
     def _refusal(
         self, context: ApplyContext, keys: Iterable[str], written: Sequence[Written], purpose: int = STORING
     ) -> dict[str, Any] | None:

@@ -4,7 +4,7 @@
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, Change, Commit, Incr, Put
+from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, Change, ConditionalWrite, Incr, Put
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.tables.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
@@ -25,8 +25,8 @@ def remove(key: str) -> Change:
     return key, None, None, (), False
 
 
-def commit(*changes: Change, **versions: int) -> Commit:
-    return Commit(tuple(versions.items()), changes, "node1")
+def commit(*changes: Change, **versions: int) -> ConditionalWrite:
+    return ConditionalWrite(tuple(versions.items()), changes, "node1")
 
 
 # Atomic changes
@@ -49,7 +49,7 @@ def test_commit_with_duplicate_keys_is_applied_without_an_error():
     log = Log()
     odd = [put("a"), remove("a"), pin("a", b"3", -7), pin("a", b"4"), ("b", KEEP_VALUE, None, (), True), put("b")]
 
-    answer = log.apply(Commit(*unpack(pack([[("a", 0), ("a", 0)], odd, "node1"]))))
+    answer = log.apply(ConditionalWrite(*unpack(pack([[("a", 0), ("a", 0)], odd, "node1"]))))
 
     assert answer["found"] == [False] * 6
     assert (log.machine.line("a").value, log.machine.line("b").value) == (b"4", b"1")
@@ -102,8 +102,8 @@ def test_eviction_cost_is_independent_of_the_number_of_pinned_lines():
 # Retried commits
 
 
-def numbered(number: int, *changes: Change, scripts: tuple[bytes, ...] = (), **versions: int) -> Commit:
-    return Commit(tuple(versions.items()), changes, "node1", "a sender", number, scripts)
+def numbered(number: int, *changes: Change, scripts: tuple[bytes, ...] = (), **versions: int) -> ConditionalWrite:
+    return ConditionalWrite(tuple(versions.items()), changes, "node1", "a sender", number, scripts)
 
 
 def test_retried_commit_is_applied_once():

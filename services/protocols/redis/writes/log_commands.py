@@ -1,15 +1,22 @@
-"""Converts the changes of a batch to log commands: one `Commit`, or the parts of a large commit."""
+"""Converts the changes of a batch to log commands: one `ConditionalWrite`, or the parts of a large commit."""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from mufakat_server.common.wire import pack_known
 from mufakat_server.services.cache.replicated.collection import Splice, size_of
-from mufakat_server.services.cache.replicated.commands import CONTINUED, KEEP_VALUE, Change, Commit, Edit, StagePart
+from mufakat_server.services.cache.replicated.commands import (
+    CONTINUED,
+    KEEP_VALUE,
+    Change,
+    ConditionalWrite,
+    Edit,
+    StagePart,
+)
 
 from ..resp.expiry_options import StoredTtl
-from ..staging.change import StagedChange
 from ..staging.drafts import Draft
+from ..staging.types import StagedChange
 from .batch import Batch
 
 #: The weight of a part is its size plus these amounts for the work of applying it. A part takes about 10 ms.
@@ -17,10 +24,10 @@ PART_WEIGHT = 512 << 10
 VERSION_WEIGHT, CHANGE_WEIGHT, SPLICE_WEIGHT, ELEMENT_WEIGHT = 100, 400, 500, 40
 
 
-def commit_of(batch: Batch, node: str, boot: str, seen_index: int) -> Commit:
+def conditional_write_of(batch: Batch, node: str, boot: str, seen_index: int) -> ConditionalWrite:
     staged = batch.staged
     changes, drafts, copied_expiries, claimed = _fields_of(staged.changes.items())
-    return Commit(
+    return ConditionalWrite(
         tuple(dict(batch.versions()).items()),
         tuple(changes),
         node,
@@ -40,7 +47,7 @@ def commit_of(batch: Batch, node: str, boot: str, seen_index: int) -> Commit:
 def _fields_of(
     items: Iterable[tuple[str, StagedChange]],
 ) -> tuple[list[Change], list[tuple[str, Draft]], list[tuple[str, str]], list[str]]:
-    """Returns the `changes` of a commit, the drafts for its `edits`, its `copied_expiries` and its `claimed`."""
+    """Returns the `changes` of a write, the drafts for its `edits`, its `copied_expiries` and its `claimed`."""
     changes: list[Change] = []
     drafts, copied_expiries, claimed = [], [], []
     for name, change in items:
@@ -61,7 +68,7 @@ def _fields_of(
 
 
 def parts_of(batch: Batch, boot: str) -> Iterator[StagePart]:
-    """Yields the parts of a long run's commit. Call this within that run, because it may pause."""
+    """Yields the parts of a long run's large commit. Call this within that run, because it may pause."""
     part = _Part(batch.staged.wall_ms)
     for _ in part.fill(batch):
         if part.weight >= PART_WEIGHT:

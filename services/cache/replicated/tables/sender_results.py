@@ -1,7 +1,7 @@
-"""Detects duplicates of a `Commit` (an atomic write of several keys), so that a commit can be retried safely.
+"""Detects duplicates of a `ConditionalWrite` (an atomic write of several keys), so that it can be retried safely.
 
-A *sender* is an object in a node that proposes the writes of Redis clients. It numbers its commits, and sends the
-next commit only after it knows the outcome of the previous one. So it is enough to store each sender's last number
+A *sender* is an object in a node that proposes the writes of Redis clients. It numbers its writes, and sends the
+next write only after it knows the outcome of the previous one. So it is enough to store each sender's last number
 and result. Section 6.3 of Ongaro's dissertation calls this a session. Only log version 8 has senders.
 """
 
@@ -12,17 +12,17 @@ from typing import Any
 #: Maximum number of senders. Each node process creates about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
-#: The result for a late duplicate of an older commit. Nobody reads it, because the sender has already moved on.
+#: The result for a late duplicate of an older write. Nobody reads it, because the sender has already moved on.
 _LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
 
 
-class LastCommits:
+class SenderResults:
     def __init__(self) -> None:
-        #: Sender -> (number, result), oldest commit first.
+        #: Sender -> (number, result), oldest write first.
         self._rows: OrderedDict[str, tuple[int, dict[str, Any]]] = OrderedDict()
 
     def find(self, sender: str, number: int) -> dict[str, Any] | None:
-        """Returns the result of a commit that was already applied. Returns None for a new commit."""
+        """Returns the result of a write that was already applied. Returns None for a new write."""
         last, answer = self._rows.get(sender, (0, {}))
         if number > last:
             return None

@@ -1,4 +1,4 @@
-"""Defines the record of one uncommitted change, and the errors with which `StagedChanges` stops a command."""
+"""Defines the record of one staged change, and the errors with which `StagedChanges` stops a command."""
 
 from typing import NamedTuple
 

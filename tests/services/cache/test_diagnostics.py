@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from mufakat_server.services.base.node.slow_commands import SlowCommands
-from mufakat_server.services.cache import inspecting
+from mufakat_server.services.cache import diagnostics
 from tests.services.cache.tools import NODES
 from tests.services.cluster import serving_cluster
 from tests.services.protocols.redis.tools import redis_cluster
@@ -31,8 +31,8 @@ async def test_largest_keys_of_all_types_and_databases_come_first(redis):
 
 
 async def test_bounded_requests_together_find_the_same_keys_as_sorting(redis, monkeypatch):
-    monkeypatch.setattr(inspecting, "SLICE_SIZE", 10)
-    monkeypatch.setattr(inspecting, "SCANNED_KEYS_MAX", 30)
+    monkeypatch.setattr(diagnostics, "SLICE_SIZE", 10)
+    monkeypatch.setattr(diagnostics, "SCANNED_KEYS_MAX", 30)
     sizes = {f"a:{number}": size for number, size in enumerate(Random(1).sample(range(1, 500), 100))}
     client = await redis.connect()
     await client("MSET", "b:outside", "x" * 900, *(word for key in sizes for word in (key, "x" * sizes[key])))

@@ -19,7 +19,7 @@ from .replicated.store import TRANSITION_TOPIC, LineStore
 Pages = Callable[[LineStore, str], list[str]]
 
 
-class KeyListing:
+class KeyScan:
     """One listing. Its methods raise `RaftError` if the group has no leader."""
 
     def __init__(self, call: Call) -> None:
