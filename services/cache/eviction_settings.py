@@ -18,7 +18,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 
 from . import GROUP
 from .replicated.commands import SetEviction
-from .replicated.store import PERMANENT_EVICTED_TOPIC
+from .replicated.eviction import PERMANENT_EVICTED_TOPIC
 
 #: Interval at which a node of a new cluster checks whether it can set the initial policy.
 POLL_S = 0.05

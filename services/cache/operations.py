@@ -38,8 +38,8 @@ from .local.invalidations import Invalidations
 from .local.lines import make_local_lines
 from .reading import find, read_many, read_one, read_rows
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
+from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from .replicated.line import Invalidated as InvalidatedLines
-from .replicated.store import INVALIDATED_TOPIC
 from .watching import EVENTS, watch_changes
 from .writing import WriteBatcher, write
 

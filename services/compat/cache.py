@@ -10,9 +10,9 @@ rules:
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.eviction import EVICTED_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.store import EVICTED_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.tables.lru_order import RecentLines
 
 from .conversion import Conversion

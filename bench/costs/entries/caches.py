@@ -30,8 +30,8 @@ from mufakat_server.services.cache.replicated.commands import (
     SettleLarge,
     StagePart,
 )
+from mufakat_server.services.cache.replicated.expiry_and_invalidation import COUNTED_MAX
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.store import COUNTED_MAX
 from mufakat_server.services.cache.replicated.tables.scripts import SCRIPTS_BYTES_MAX
 from mufakat_server.services.cache.replicated.tables.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.cache.replicated.uploads import in_pieces

@@ -22,8 +22,9 @@ from mufakat_server.raft.requests.withheld_responses import IsDone
 
 from ..replicated.conditional_writes import BARRIER_TOPIC
 from ..replicated.directory import M
+from ..replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from ..replicated.line import Invalidated, Transition
-from ..replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
+from ..replicated.store import TRANSITION_TOPIC
 
 #: The kinds of change to a line (`Transition.cause`) that make the holders' copies invalid.
 INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalidate"})

@@ -22,7 +22,6 @@ from .commands import (
     StagePart,
 )
 from .directory import I, M
-from .eviction import EvictingStore
 from .eviction_policies import (
     CLAIMED,
     CLAIMED_BYTES_MAX,
@@ -34,8 +33,8 @@ from .eviction_policies import (
     PINNED_EXPIRING,
     PLAIN,
 )
-from .large_commit_state import Removed, Written
-from .line import Line
+from .expiry_and_invalidation import SweepingStore
+from .line import Line, Removed, Written
 from .precomputed import Precomputed
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied
@@ -55,7 +54,7 @@ SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
 _KEY = itemgetter(0)
 
 
-class ConditionalWriteStore(EvictingStore):
+class ConditionalWriteStore(SweepingStore):
     def _conditional_write_once(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any]:
         kept = self._sender_results.find(command.sender, command.number) if command.sender else None
         if kept is not None:

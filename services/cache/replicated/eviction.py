@@ -1,17 +1,34 @@
-"""Applies the rules of `admission` to the store, and makes room for the writes that pass them."""
+"""Keeps the store within its limits: rejects the writes that `admission` does not allow, and evicts lines.
+
+Eviction removes the least recently used line. Only a write or a *fill* (a read through the Raft log) counts as use.
+A read that a node serves from its own memory does not. The policy decides which lines may go (`eviction_policies`).
+
+The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
+(`services.base.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough
+room for a large value, later entries continue the eviction. Meanwhile, new writes are rejected if the store is more
+than 1/16 above its line limit or its byte limit.
+"""
 
 from collections.abc import Iterable, Sequence
+from math import inf
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 
 from .admission import Growth, counted
 from .commands import STORING, SetEviction
-from .eviction_policies import DEFAULT_POLICY, LOCK, POLICIES, POLICIES_SINCE
-from .large_commit_state import Written
+from .eviction_policies import DEFAULT_POLICY, LOCK, PERMANENT_CATEGORIES, POLICIES, POLICIES_SINCE
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
-from .line import Line
+from .line import Line, Written
 from .snapshots import SnapshotStore
+
+#: Maximum evictions per entry. No entry writes more lines than this, so an entry can evict as many lines as it adds.
+EVICTED_PER_ENTRY_MAX = 1000
+#: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
+OVERSHOOT_DIVISOR = 16
+
+#: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
+PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
 
 #: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
 EVICTION_BEHIND = {
@@ -78,6 +95,43 @@ class EvictingStore(SnapshotStore):
         if context.version >= POLICIES_SINCE and not (is_settling and self._spared_from):
             self._spared_from = context.index
         self._evict(context)
+
+    def _evict(self, context: ApplyContext) -> None:
+        """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
+
+        Never evicts the last line that is evictable. An entry that has no line changes left still evicts as many
+        lines as it added. Otherwise a few clients whose writes use up all line changes could overfill the store, and
+        the writes of all other clients would be rejected.
+        """
+        while self._is_over():
+            self._is_spent = not self._evictable or self._line_changes_left <= 0
+            if not self._evictable or (self._is_spent and self._net_added <= 0):
+                return
+            self._evictable -= 1
+            self._evicted += 1
+            self._net_added -= 1
+            line = self._lines.next_to_evict(self.policy, self._spared_from)
+            self._drop(context, line, "evict")
+            if line.category in PERMANENT_CATEGORIES and self.policy is DEFAULT_POLICY:
+                context.events.append((PERMANENT_EVICTED_TOPIC, None))
+
+    def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
+        """Returns whether the store exceeds a limit by more than the given margin and has a line to evict."""
+        count, limit = self._lines.length, self._limit
+        if self.large is not None and self.unsettled:
+            # The large commit may add its lines before it removes others. That must not cause evictions.
+            freed_lines, freed_bytes = self.large.progress.growth.net_freed()
+            spare_lines, spare_bytes = spare_lines + freed_lines, spare_bytes + freed_bytes
+        counted_bytes = self._lines.bytes + self._tag_bytes * self._tags.live_count
+        is_over = counted_bytes > limit["bytes_max"] + spare_bytes or count > limit["lines_max"] + spare_lines
+        return is_over and self._lines.count_evictable(self.policy) > 1
+
+    def _is_eviction_behind(self) -> bool:
+        """Returns whether the store is so overfull that writes must be rejected. Call this only if `_is_spent`."""
+        # With unlimited line changes (before log version 8), eviction keeps up with the line count, so it gets no
+        # margin.
+        spare_lines = 0 if self._line_changes_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
+        return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
     def _set_eviction(self, context: ApplyContext, command: SetEviction) -> dict[str, Any]:
         policy = POLICIES.get(command.policy)

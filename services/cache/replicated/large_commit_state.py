@@ -21,24 +21,7 @@ from msgspec.structs import astuple
 from .admission import Growth
 from .collection import Collection
 from .commands import Message
-
-
-class Written(Struct, frozen=True, gc=False):
-    """A line that a write stores. `expires_at` is cluster time."""
-
-    key: str
-    value: bytes | Collection
-    tags: tuple[str, ...]
-    expires_at: int | None
-    date_ms: int | None
-    category: int
-    is_lock: bool
-
-
-class Removed(Struct, frozen=True, gc=False):
-    key: str
-    #: None, `TRANSIENT` or `MOVED`.
-    how: int | None
+from .line import Removed, Written
 
 
 class Progress(Struct, array_like=True):

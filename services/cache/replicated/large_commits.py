@@ -24,7 +24,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 from .collection import Collection
 from .commands import CONTINUED, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
 from .conditional_writes import ConditionalWriteStore, apply_edit, mismatch, version_of
-from .large_commit_state import LargeCommitState, Progress, Removed, Written
+from .large_commit_state import LargeCommitState, Progress
+from .line import Removed, Written
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied
 from .tables.key_tags import key_tag

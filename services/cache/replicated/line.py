@@ -78,6 +78,24 @@ class Line(msgspec.Struct, frozen=True, gc=False):
         return size
 
 
+class Written(msgspec.Struct, frozen=True, gc=False):
+    """A line that a write stores. `expires_at` is cluster time."""
+
+    key: str
+    value: bytes | Collection
+    tags: tuple[str, ...]
+    expires_at: int | None
+    date_ms: int | None
+    category: int
+    is_lock: bool
+
+
+class Removed(msgspec.Struct, frozen=True, gc=False):
+    key: str
+    #: None, `TRANSIENT` or `MOVED`.
+    how: int | None
+
+
 class Transition(msgspec.Struct, frozen=True, gc=False):
     """Event: a log entry changed one line."""
 

@@ -41,10 +41,10 @@ from .commands import (
 from .conditional_writes import ELEMENTS_PER_WORK, mismatch, version_of
 from .directory import I, M
 from .eviction_policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN, POLICIES_SINCE
-from .large_commit_state import Written
+from .expiry_and_invalidation import SWEPT_PER_ENTRY_MAX
 from .large_commits import RESERVED, LargeCommitStore
-from .line import Line
-from .store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX
+from .line import Line, Written
+from .store import LEASE_GRANTED_TOPIC
 from .subscriptions import SUBSCRIPTIONS_TOPIC
 
 #: Range of the integers that `Incr` supports.

@@ -4,22 +4,13 @@ Each line has a *directory*: its *holders* (the nodes that may cache it) and the
 Every change of a line goes through `_write`, `_touch` or `_drop`, which update the indexes and emit a `Transition`
 event. Lines are immutable, so a copy of the references is a point-in-time snapshot.
 
-Eviction removes the least recently used line. Only a write or a *fill* (a read through the Raft log) counts as use.
-A read that a node serves from its own memory does not. The policy decides which lines may go (`eviction_policies`).
-
-A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
-dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
-
-The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
-(`services.base.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough
-room for a large value, later entries continue the eviction. Meanwhile, new writes are rejected if the store is more
-than 1/16 above its line limit or its byte limit.
+Subclasses add the rules: `eviction` for a full store, and `expiry_and_invalidation` for *dead* lines, which have
+expired or have an invalidated tag.
 """
 
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from math import inf
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -27,19 +18,17 @@ from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
 from .admission import Admission
-from .commands import BeginLarge, Offsets
-from .directory import Directories, Directory, State
-from .eviction_policies import DEFAULT_POLICY, PERMANENT_CATEGORIES
-from .large_commit_state import LargeCommitState, Written
+from .commands import Offsets
+from .directory import Directories, State
+from .eviction_policies import DEFAULT_POLICY
+from .large_commit_state import LargeCommitState
 from .limits import LIMITS, TAG_OVERHEAD_BYTES
-from .line import Invalidated, Line, Statistics, Transition
+from .line import Line, Statistics, Transition, Written
 from .precomputed import Precomputed
 from .subscriptions import Subscriptions
 from .tables.checksum_order import ChecksumOrder
-from .tables.chunked_dict import KeySet
 from .tables.deadlines import Deadlines, sweep_time_ms
 from .tables.fill_leases import FillLease, FillLeases
 from .tables.kept_replies import KeptReplies
@@ -49,44 +38,23 @@ from .tables.scripts import Scripts
 from .tables.sender_results import SenderResults
 from .tables.tags import Tags
 from .uploads import Uploads
-from .used_names import count_keys
 
-#: A sweep frees at most this many of each: expired lines, invalidated lines, expired leases to compute a value.
-SWEPT_PER_ENTRY_MAX = 1000
-#: A command sweeps this many items for each of its keys. It thus frees items faster than it adds them, and still
-#: responds quickly after a million lines have expired.
-SWEPT_PER_KEY = 16
-#: Maximum evictions per entry. No entry writes more lines than this, so an entry can evict as many lines as it adds.
-EVICTED_PER_ENTRY_MAX = 1000
-#: Work budget of one entry, in *line changes* of about 4 us each. Sweeping stops after
-#: `SWEEP_LINE_CHANGES_MAX`, and eviction after `LINE_CHANGES_MAX`. The command's own writes count, too, but are never
-#: cut short. Before log version 8 (the version of the log format), there is no budget.
+#: Work budget of one entry, in *line changes* of about 4 us each. Sweeping stops after `SWEEP_LINE_CHANGES_MAX`, and
+#: eviction after `LINE_CHANGES_MAX`. The command's own writes count, too, but are never cut short.
+#: Before log version 8 (the version of the log format), there is no budget.
 SWEEP_LINE_CHANGES_MAX, LINE_CHANGES_MAX = 1_000, 2_500
 #: Adding or removing 2 tags costs one line change. 8 tags cost one *work unit*. Work units are counted separately and
 #: are not part of the budget. They tell the node when to yield to the event loop or take a snapshot.
 TAGS_PER_LINE_CHANGE, TAGS_PER_WORK = 2, 8
-#: A tag invalidation reports how many lines it affected. This count is exact only up to `COUNTED_MAX` lines (a few
-#: ms of work). Before log version 8, the limit is `COUNTED_PER_ENTRY_MAX`.
-COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
-#: Inspecting this many lines costs one work unit.
-COUNTED_PER_WORK = 16
-#: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
-OVERSHOOT_DIVISOR = 16
 
 #: Event topic: a list of consecutive `Transition`s.
 TRANSITION_TOPIC = "cache.line"
-
-#: Event topic: an `Invalidated`.
-INVALIDATED_TOPIC = "cache.tag"
 
 #: Event topic: a key whose fill lease (a caller's right to compute the missing value) has ended, for any reason.
 LEASE_ENDED_TOPIC = "cache.lease"
 
 #: Event topic: a `FillLease` that was granted. A retried request can be granted the same lease again.
 LEASE_GRANTED_TOPIC = "cache.lease_told"
-
-#: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
-PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
 
 
 class LineStore:
@@ -146,87 +114,6 @@ class LineStore:
         self._is_frozen = large is not None and not large.progress.is_decided
         #: The keys whose line is outdated, because the decided large commit has changed them. Readers must wait.
         self.unsettled: Mapping[str, object] = {} if large is None or self._is_frozen else large.changes
-
-    # Sweeping
-
-    def next_due_ms(self) -> int | None:
-        if self._is_frozen:
-            return self._fill_leases.deadlines.next_due_ms()
-        if self._tags.to_sweep or self._is_over():
-            return self._time_ms
-        lines, leases = self._deadlines.next_due_ms(), self._fill_leases.deadlines.next_due_ms()
-        if lines is not None:
-            lines -= self.outages_ms
-        if self.outages_ms and (lock := self._late_locks.first()) is not None:
-            lines = lock[0] if lines is None else min(lines, lock[0])
-        if self._uploads.by_name:
-            return min(each for each in (lines, leases, self._uploads.next_due_ms()) if each is not None)
-        if lines is None or leases is None:
-            return leases if lines is None else lines
-        return min(lines, leases)
-
-    def _sweep(self, context: ApplyContext, command: Any) -> None:
-        """Advances cluster time to the entry's time, and frees dead lines and expired leases.
-
-        The amount of work depends on the entry's command, which may be None. If work remains, `next_due_ms`
-        reports it as due immediately.
-        """
-        assert context.time_ms >= self._time_ms, "cluster time ran backward"
-        self._time_ms = context.time_ms
-        self._line_changes_left = LINE_CHANGES_MAX if context.version >= BOUNDED_SINCE else inf
-        # Most entries have nothing to sweep, so check before each call.
-        lines_due, leases_due = self._deadlines.times, self._fill_leases.deadlines.times
-        if (lines_due and lines_due[0] <= self._time_ms + self.outages_ms) or (self.outages_ms and self._late_locks):
-            self._sweep_expired(context, _swept_max(command))
-        if self._tags.to_sweep:
-            self._sweep_dead(context, _swept_max(command))
-        if leases_due and leases_due[0] <= context.time_ms:
-            self._sweep_leases(context, _swept_max(command))
-        self._evictable, self._net_added, self._is_spent = 0 if self._is_frozen else EVICTED_PER_ENTRY_MAX, 0, False
-        if self._is_over():
-            self._evict(context)
-        elif self._spared_from and not self.unsettled:
-            self._spared_from = 0
-
-    def _sweep_expired(self, context: ApplyContext, items_max: int) -> None:
-        for _ in range(items_max):
-            key = self._next_due_key() if self._may_sweep() and not self._is_frozen else None
-            if key is None:
-                return
-            line = self._lines[key]
-            if line.is_lock and line.expires_at is not None and line.expires_at > self._time_ms:
-                self._pinned[key] = replace(line, sweep_at=None)
-                self._late_locks.add((line.expires_at, key))
-                self._line_changes_left -= 1
-                context.work += 1
-            elif isinstance(self.unsettled.get(key), Written):
-                # The large commit has replaced this line in time, so clients must not be told that it has expired.
-                self._drop(context, line, "move")
-            else:
-                self._drop_dead(context, line)
-
-    def _next_due_key(self) -> str | None:
-        if self.outages_ms and (lock := self._late_locks.first()) is not None and lock[0] <= self._time_ms:
-            return lock[1]
-        return self._deadlines.pop_due(self._time_ms + self.outages_ms)
-
-    def _sweep_leases(self, context: ApplyContext, items_max: int) -> None:
-        for _ in range(items_max):
-            key = self._fill_leases.pop_due(context.time_ms) if self._may_sweep() else None
-            if key is None:
-                return
-            self._line_changes_left -= 1
-            context.events.append((LEASE_ENDED_TOPIC, key))
-
-    def _sweep_dead(self, context: ApplyContext, items_max: int) -> None:
-        for _ in range(items_max):
-            key = self._tags.pop_dead() if self._may_sweep() else None
-            if key is None:
-                return
-            self._drop_dead(context, self._lines[key])
-
-    def _may_sweep(self) -> bool:
-        return self._line_changes_left > LINE_CHANGES_MAX - SWEEP_LINE_CHANGES_MAX
 
     # Changing lines
 
@@ -328,77 +215,9 @@ class LineStore:
         if line.tags:
             self._tags.remove(line)
 
-    def _invalidate(self, context: ApplyContext, tag: str, *, exact: bool) -> int:
-        """Marks all lines with `tag` as dead. Returns their number (see `_count`)."""
-        self._fill_leases.on_invalidated(tag, context.index)
-        return self._invalidate_lines(context, [tag], exact=exact)[0]
-
-    def _invalidate_lines(self, context: ApplyContext, tags: list[str], *, exact: bool) -> list[int]:
-        """Marks the lines of each tag as dead, frees some of them, and returns their number for each tag."""
-        counts, inspected = [], 0
-        all_holders = _holders(each for each in self._directories if each.lines)
-        for tag in tags:
-            keys = self._tags.keys_of(tag)
-            lines = self._count(context, keys, exact=exact and inspected <= COUNTED_MAX)
-            inspected += len(keys)
-            holders = all_holders
-            if inspected <= COUNTED_MAX:
-                holders = _holders(line.directory for line in map(self._row, keys) if line is not None)
-            self._tags.invalidate(tag, context.index)
-            # The event makes the leader delay the response while a node may still serve a line with this tag.
-            context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
-            counts.append(lines)
-        self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
-        return counts
-
-    def _count(self, context: ApplyContext, keys: KeySet, *, exact: bool) -> int:
-        """Returns the number of `keys`. With `exact`, leaves out dead lines if there are few enough keys to check."""
-        counted_max = COUNTED_MAX if context.version >= BOUNDED_SINCE else COUNTED_PER_ENTRY_MAX
-        if not exact or len(keys) > counted_max:
-            return len(keys)
-        context.spend(len(keys) // COUNTED_PER_WORK)
-        return sum(self.line(key) is not None for key in keys)
-
     def _end_lease(self, context: ApplyContext, key: str) -> None:
         if self._fill_leases.end(key):
             context.events.append((LEASE_ENDED_TOPIC, key))
-
-    def _evict(self, context: ApplyContext) -> None:
-        """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
-
-        Never evicts the last line that is evictable. An entry that has no line changes left still evicts as many
-        lines as it added. Otherwise a few clients whose writes use up all line changes could overfill the store, and
-        the writes of all other clients would be rejected.
-        """
-        while self._is_over():
-            self._is_spent = not self._evictable or self._line_changes_left <= 0
-            if not self._evictable or (self._is_spent and self._net_added <= 0):
-                return
-            self._evictable -= 1
-            self._evicted += 1
-            self._net_added -= 1
-            line = self._lines.next_to_evict(self.policy, self._spared_from)
-            self._drop(context, line, "evict")
-            if line.category in PERMANENT_CATEGORIES and self.policy is DEFAULT_POLICY:
-                context.events.append((PERMANENT_EVICTED_TOPIC, None))
-
-    def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
-        """Returns whether the store exceeds a limit by more than the given margin and has a line to evict."""
-        count, limit = self._lines.length, self._limit
-        if self.large is not None and self.unsettled:
-            # The large commit may add its lines before it removes others. That must not cause evictions.
-            freed_lines, freed_bytes = self.large.progress.growth.net_freed()
-            spare_lines, spare_bytes = spare_lines + freed_lines, spare_bytes + freed_bytes
-        counted_bytes = self._lines.bytes + self._tag_bytes * self._tags.live_count
-        is_over = counted_bytes > limit["bytes_max"] + spare_bytes or count > limit["lines_max"] + spare_lines
-        return is_over and self._lines.count_evictable(self.policy) > 1
-
-    def _is_eviction_behind(self) -> bool:
-        """Returns whether the store is so overfull that writes must be rejected. Call this only if `_is_spent`."""
-        # With unlimited line changes (before log version 8), eviction keeps up with the line count, so it gets no
-        # margin.
-        spare_lines = 0 if self._line_changes_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
-        return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
     def _emit(self, context: ApplyContext, transitions: list[Transition]) -> None:
         """Adds the transitions to `context.events`, which may keep the list, and counts their cost."""
@@ -488,13 +307,3 @@ class LineStore:
         found = self.statistics()
         leases = found.fill_leases + self._fill_leases.extra_weight
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": leases}
-
-
-def _swept_max(command: Any) -> int:
-    if command is None or isinstance(command, BeginLarge):
-        return SWEPT_PER_ENTRY_MAX
-    return min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * count_keys(command))
-
-
-def _holders(directories: Iterable[Directory]) -> tuple[str, ...]:
-    return tuple(sorted({node for each in set(directories) for node, _ in each.holders}))

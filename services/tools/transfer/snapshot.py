@@ -7,8 +7,7 @@ from mufakat_server.raft.storage.backup import Backup, backup_chunks
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated.directory import Directories
-from mufakat_server.services.cache.replicated.large_commit_state import Written
-from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.line import Line, Written
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.protocols.redis.rdb.files import Record
 from mufakat_server.services.protocols.redis.rdb.stored import value_of

@@ -19,7 +19,7 @@ from mufakat_server.raft.core.lease_records import Leases
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.invalidations import Invalidations
-from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Incr, Invalidate, Put
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES
@@ -225,7 +225,7 @@ class Walk:
 @pytest.mark.parametrize("count", [40, pytest.param(400, marks=pytest.mark.nightly)])
 def test_no_random_run_has_a_stale_local_hit(count, swept, monkeypatch):
     """An entry sweeps `swept` lines."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", swept)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", swept)
     walks = [Walk(seed) for seed in range(count)]
 
     assert [walk.run() for walk in walks] == [""] * count

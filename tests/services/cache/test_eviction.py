@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from mufakat_server.services.cache.replicated import large_commits, store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation, large_commits
 from mufakat_server.services.cache.replicated.admission import Usage
 from mufakat_server.services.cache.replicated.commands import (
     BOOKKEEPING,
@@ -86,7 +86,7 @@ def test_write_that_cannot_fit_is_rejected_and_evicts_nothing(command):
 
 
 def test_write_keeps_its_lines_while_later_entries_make_room(monkeypatch):
-    monkeypatch.setattr(store, "EVICTED_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(expiry_and_invalidation, "EVICTED_PER_ENTRY_MAX", 1)
     log = cache(lines_max=5)
     log.apply(redis_set("abcde"))
 

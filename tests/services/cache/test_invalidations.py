@@ -13,7 +13,7 @@ import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.cache.local.invalidations import Invalidations
-from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, FillMany, Invalidate, Put, PutMany
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import Log
@@ -61,7 +61,7 @@ def leader() -> Leader:
 
 def test_tag_invalidation_waits_for_exactly_the_holders_of_its_lines(leader, monkeypatch):
     """This includes the holders of lines that a later entry sweeps."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 1)
     for key, node in (("a", "node1"), ("b", "node2")):
         leader.apply(Put(key, b"1", node, tags=("t",)))
     leader.applied["node4"] = 0

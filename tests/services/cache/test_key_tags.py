@@ -11,7 +11,7 @@ from mufakat_server.services.cache.replicated.commands import (
     Put,
     PutMany,
 )
-from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, SWEPT_PER_ENTRY_MAX
+from mufakat_server.services.cache.replicated.expiry_and_invalidation import INVALIDATED_TOPIC, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.tables.fill_leases import INVALIDATED_MAX
 from mufakat_server.services.cache.replicated.tables.key_tags import KEY_TAGS_SINCE, key_tag
 from tests.services.cache.tools import Log, lines_of, observable

@@ -5,9 +5,9 @@ import pytest
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 from mufakat_server.services.cache.replicated.commands import Delete, Incr, Put, PutMany
 from mufakat_server.services.cache.replicated.directory import Directories, Event, IllegalTransition, next_state
+from mufakat_server.services.cache.replicated.expiry_and_invalidation import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.store import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
 from tests.services.cache.tools import Log, observable
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
@@ -268,7 +268,7 @@ def _has_gone_by(machine: CacheMachine, time_ms: int) -> bool:
 @pytest.mark.parametrize("walks", [40, pytest.param(500, marks=pytest.mark.nightly)])
 def test_state_machine_matches_the_reference_model(walks, swept, monkeypatch):
     """Compares results, lines and leases after each command and restore. An entry sweeps `swept` lines."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", swept)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", swept)
     met: set[str] = set()
 
     for seed in range(walks):

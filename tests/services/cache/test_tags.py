@@ -3,9 +3,9 @@
 import pytest
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
-from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import Delete, Invalidate, Put
-from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
+from mufakat_server.services.cache.replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from tests.services.cache.tools import MISS, NODES, Log
 
 
@@ -35,7 +35,7 @@ async def test_invalidation_removes_the_lines_on_every_node(cluster):
 
 async def test_a_value_that_another_tag_removed_does_not_count_again(cluster, monkeypatch):
     """This holds even if the line is not swept yet. A request from before an upgrade still matches its key."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 0)
     key = {"headers": {"Idempotency-Key": "k"}}
     await cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["s", "t"]})
     before = await cluster.post("/cache/invalidate", {"tag": "s"}, **key)
@@ -51,7 +51,7 @@ async def test_a_value_that_another_tag_removed_does_not_count_again(cluster, mo
 
 async def test_no_node_serves_a_line_that_is_not_swept_yet(cluster, monkeypatch):
     """A local hit checks the line's tags. A miss takes a log entry, because only a fill waits for the holders."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 0)
     for number in range(5):
         await cluster.post("/cache/put", {"key": f"k{number}", "val": 1, "tags": ["t"]})
     cluster.log.time_ms += 100_000
@@ -71,8 +71,8 @@ async def test_no_node_serves_a_line_that_is_not_swept_yet(cluster, monkeypatch)
 @pytest.mark.parametrize(("exact", "most", "count"), [(True, 9, 1), (True, 3, 4), (False, 9, 4)])
 def test_exact_count_omits_expired_and_already_invalidated_lines(monkeypatch, exact, most, count):
     """The count is inexact if the tag has too many lines, or if older nodes do not support `exact`."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
-    monkeypatch.setattr(store, "COUNTED_MAX", most)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 0)
+    monkeypatch.setattr(expiry_and_invalidation, "COUNTED_MAX", most)
     log = Log()
     for command in (put("a", "s", "t"), put("b", "t", "s"), put("c", "t", ttl_ms=1_000), put("d", "t")):
         log.apply(command)
@@ -85,7 +85,7 @@ def test_exact_count_omits_expired_and_already_invalidated_lines(monkeypatch, ex
 
 
 def test_sweep_continues_with_every_entry_until_it_is_done(monkeypatch):
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 2)
     log = Log()
     for number in range(9):
         log.apply(put(f"k{number}", "t"))
@@ -118,7 +118,7 @@ class CountedList(list):
 
 def test_a_line_is_found_among_many_dead_generations_of_its_tag(monkeypatch):
     """The tag is used and invalidated repeatedly without a sweep. No command may scan all earlier generations."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 0)
     log = Log()
     for number in range(300):
         log.apply(put(f"k{number}", "t"))

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Fill, Incr, SetClocks
 from tests.services.cache.tools import Log, observable
 from tests.services.protocols.redis.tools import redis_cluster
@@ -87,7 +87,7 @@ async def test_outage_spares_only_locks(redis, client, other):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_deadlines_match_a_simple_model_with_outages_and_snapshots(seed, monkeypatch):
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 2)
     choose, log, deadlines = random.Random(seed), Log(), {}
 
     for _ in range(300):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Invalidate, Put, PutMany
 from mufakat_server.services.protocols.redis.commands import keyspace
 
@@ -30,7 +30,7 @@ async def test_keys_follows_a_change_between_two_pages(redis, client, monkeypatc
         return page(*arguments)
 
     monkeypatch.setattr(keyspace, "_page", first_page)
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 10)
+    monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 10)
 
     assert [key.decode() for key in await client("KEYS", "*")] == ([] if change == "tag" else ["a", *names[1:]])
 
