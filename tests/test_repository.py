@@ -90,6 +90,7 @@ def test_the_pre_commit_hook_runs_make_lint_without_downloads():
 
 #: Maximum path length relative to the repository root. Windows allows 260 characters, including the clone's path.
 PATH_CHARACTERS_MAX = 120
+PORTABLE_ENDS = r"i/(lf|none|-text) .* attr/text=auto eol=lf"
 
 
 def test_a_checkout_on_windows_has_the_same_files():
@@ -100,7 +101,9 @@ def test_a_checkout_on_windows_has_the_same_files():
     ends, names = zip(*(line.split("\t") for line in listed), strict=True)
     forbidden = re.compile(r'[<>:"|?*\\]|[. ](/|$)|(^|/)(con|prn|aux|nul|com\d|lpt\d)(\.|/|$)', re.IGNORECASE)
 
-    assert {end for end in ends if not re.match(r"i/(lf|none|-text) .* attr/text=auto eol=lf", end)} == set()
+    others = [name for end, name in zip(ends, names, strict=True) if not re.match(PORTABLE_ENDS, end)]
+    # These are links. Windows may check them out as text files, so no build may need them (tests/packaging).
+    assert others == [f"mufakat_server/{name}" for name in server_wheel.OURS]
     assert [name for name in names if forbidden.search(name) or len(name) > PATH_CHARACTERS_MAX] == []
     assert len({name.lower() for name in names}) == len(names)
 

@@ -10,6 +10,7 @@ import sys
 import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
+from zipfile import ZipFile
 
 import aiohttp
 import pytest
@@ -89,7 +90,7 @@ print(*sorted(module.__name__ for name, module in sys.modules.items() if name.pa
 
 @pytest.fixture(scope="module")
 def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    sources = (*FILES, *OURS, LIBRARY.folder, "server_wheel.py", "MANIFEST.in", "requirements")
+    sources = (*FILES, *OURS, PACKAGE, LIBRARY.folder, "server_wheel.py", "MANIFEST.in", "requirements")
     return make_clone(tmp_path_factory.mktemp("clone"), *sources)
 
 
@@ -98,6 +99,18 @@ def wheels(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     """Returns the wheels of the server and the library. `build` checks their version and that no file is missing."""
     folder = tmp_path_factory.mktemp("wheels")
     return [build(project, clone, version_of(clone), folder)[0] for project in (SERVER, LIBRARY)]
+
+
+@pytest.mark.long
+def test_a_clone_without_symbolic_links_builds_the_same_wheel(clone, wheels, tmp_path):
+    """On Windows, git checks out the links in `mufakat_server/` as text files."""
+    run("git", "clone", "--quiet", "--config", "core.symlinks=false", clone, "windows", cwd=tmp_path)
+    assert (tmp_path / "windows" / PACKAGE / "raft").read_text() == "../raft"
+
+    wheel, _ = build(SERVER, tmp_path / "windows", version_of(clone), tmp_path)
+
+    with ZipFile(wheel) as built, ZipFile(wheels[0]) as expected:
+        assert sorted(built.namelist()) == sorted(expected.namelist())
 
 
 def make_application(folder: Path) -> Path:

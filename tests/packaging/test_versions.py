@@ -27,7 +27,7 @@ def make_clone(clone: Path, *names: str) -> Path:
     for name in run("git", "ls-files", "--cached", "--others", "--exclude-standard", *names, cwd=ROOT).splitlines():
         if (ROOT / name).exists():
             (clone / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / name, clone / name)
+            shutil.copy(ROOT / name, clone / name, follow_symlinks=False)
     run("git", "init", "--quiet", cwd=clone)
     with (clone / ".git" / "config").open("a") as config:
         config.write("[user]\nname = A\nemail = a@example.org\n[commit]\ngpgsign = false\n[tag]\ngpgsign = false\n")
