@@ -281,7 +281,8 @@ def test_the_folders_have_no_import_cycle():
 
 
 def test_no_folder_has_too_many_modules():
-    counts = Counter(path.parent for path in all_modules().values())
+    scripts = [path for package in PACKAGES for path in (ROOT / package).rglob("*") if path.suffix in (".js", ".lua")]
+    counts = Counter(path.parent for path in (*all_modules().values(), *scripts))
 
     assert {folder: count for folder, count in counts.items() if count > MODULES_PER_FOLDER_MAX} == {}
 

@@ -46,7 +46,7 @@ def shown_steps(page: Page, leader: str) -> list[tuple[float, str, str, str]]:
 def test_order_and_duration_do_not_depend_on_the_clock_offsets(page):
     page.goto("/livez")
     merge = """async (text) => {
-        const { mergeElections } = await import("/web/page/timeline.js");
+        const { mergeElections } = await import("/web/page/cluster/election_timeline.js");
         const [records, voterCount, errors] = JSON.parse(text);
         const nodesOf = (error) => Object.keys(records).map(
             (id) => ({ id, clockAhead: error[id], records: [records[id]] }));
@@ -62,7 +62,8 @@ def test_order_and_duration_do_not_depend_on_the_clock_offsets(page):
 
 def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_is_set(page):
     page.goto("/livez")
-    clock = page.evaluate_handle("async () => new (await import('/web/page/clock.js')).ClockOffset()")
+    module = "/web/page/connection/clock_offset.js"
+    clock = page.evaluate_handle("async (module) => new (await import(module)).ClockOffset()", module)
     for times, offset in ROUND_TRIPS:
         assert offset == clock.evaluate("(clock, times) => (clock.add(...times), clock.ms)", [*times])
 

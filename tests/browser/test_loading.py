@@ -7,7 +7,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def test_page_advises_a_reload_if_a_script_is_lost(page):
-    page.route("**/timeline.js", lambda route: route.abort(), times=1)
+    page.route("**/election_timeline.js", lambda route: route.abort(), times=1)
     advice = page.get_by_text("If this text stays, reload the page.")
 
     page.goto("/")

@@ -68,6 +68,6 @@ def test_headline_of_an_exception_group_is_its_inner_exception(page):
     text = "".join(traceback.format_exception(group.value))
     page.goto("/livez")
 
-    headline = page.evaluate("async (text) => (await import('/web/page/text.js')).headline(text)", text)
+    headline = page.evaluate("async (text) => (await import('/web/page/shared/long_text.js')).headline(text)", text)
 
     assert f"ValueError: {inner.value}" == headline

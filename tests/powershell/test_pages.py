@@ -133,7 +133,7 @@ def test_web_page_generates_working_commands(tmp_path):
         {"method": "GET", "path": "/cache/read", "body": {"key": key}, **common},
     ]
     program = (
-        f"import {{ LANGUAGES }} from '{ROOT}/services/protocols/web/page/spoken.js';"
+        f"import {{ LANGUAGES }} from '{ROOT}/services/protocols/web/page/try_it/code_snippets.js';"
         f"console.log(JSON.stringify({json.dumps(calls)}.map(LANGUAGES.PowerShell)))"
     )
     put, read = json.loads(subprocess.check_output(["node", "--input-type=module", "--eval", program]))

@@ -1,8 +1,8 @@
 """Merges the nodes' reports of an election into one timeline, in which no effect comes before its cause.
 
 Reports with the same Raft group and final term belong to one election. The clock offsets are only estimates, so the
-rules of Raft decide the order. The duration is measured on a single node's clock. The web page's `timeline.js` uses
-the same method, and both are tested with the same cases.
+rules of Raft decide the order. The duration is measured on a single node's clock. The web page's
+`election_timeline.js` uses the same method, and both are tested with the same cases.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,18 +1,18 @@
 // Entry point of a node's web page. Renders the common layout and the selected view.
 
 import { html, render, useEffect, useMemo, useState } from "../vendor/htm-preact/standalone.module.js";
-import { Admin } from "./admin.js";
-import { Cache } from "./cache.js";
-import { Charts } from "./charts.js";
-import { Cluster } from "./cluster.js";
-import { Locks } from "./locks.js";
-import { Outdated } from "./outdated.js";
-import { useSite } from "./parts.js";
-import { Queues } from "./queues.js";
-import { to, useRoute } from "./route.js";
+import { Admin } from "./admin/view.js";
+import { Cache } from "./cache/view.js";
+import { Charts } from "./charts/view.js";
+import { Cluster } from "./cluster/view.js";
+import { GROUPS, Site } from "./connection/site.js";
+import { Locks } from "./locks/view.js";
+import { Outdated } from "./outdated_notice.js";
+import { Queues } from "./queues/view.js";
 import { Results, SearchField } from "./search.js";
-import { GROUPS, Site } from "./site.js";
-import { TryIt, describe } from "./try.js";
+import { useSite } from "./shared/components.js";
+import { to, useRoute } from "./shared/route.js";
+import { TryIt, describe } from "./try_it/view.js";
 
 /**
  * Maps the view name in the URL to [menu label, component, the groups whose replicated data it shows]. The search has

@@ -1,11 +1,11 @@
 // Searches the names of locks, queues and cache keys at once.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
-import { bytes, count, plural } from "./format.js";
-import { Name } from "./names.js";
-import { Pager, Problem, Search, Unreached, useAnswer } from "./parts.js";
-import { change, read, to, withoutEmpty } from "./route.js";
-import { TITLES } from "./site.js";
+import { TITLES } from "./connection/site.js";
+import { Pager, Problem, Search, Unreached, useAnswer } from "./shared/components.js";
+import { bytes, count, plural } from "./shared/format.js";
+import { Name } from "./shared/names.js";
+import { change, read, to, withoutEmpty } from "./shared/route.js";
 
 const ROWS_MAX = 20;
 /** A search may read 100,000 names, so it is repeated less often than other requests. */

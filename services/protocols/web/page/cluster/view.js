@@ -1,0 +1,178 @@
+// The cluster view: the nodes of each group, their roles in the last two minutes, and the elections.
+
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { useHistories } from "../charts/metric_history.js";
+import { ROLES_SECONDS, TITLES } from "../connection/site.js";
+import { LastSeen, Said, Tag, Unreached } from "../shared/components.js";
+import { bytes, count, duration, plural } from "../shared/format.js";
+import { to } from "../shared/route.js";
+import { Elections, Takeovers, electionsOf } from "./elections.js";
+import { LimitWarnings } from "./limit_usage.js";
+import { Overloads } from "./overload.js";
+import { notReady } from "./quorum.js";
+
+export function Cluster({ site, asked }) {
+  const { groups } = site;
+  const { histories } = useHistories(site, 1);
+  const elections = electionsOf(site);
+  const leaders = Object.fromEntries(groups.map((group) => [group, leaderOf(site, group)]));
+  const warnings = new Set([...site.nodes.values()].flatMap((node) => node.status?.warnings ?? []));
+  return html`
+    <h1 class="unseen">Cluster</h1>
+    <${Summary} site=${site} groups=${groups} />
+    <${Overloads} site=${site} />
+    <${Takeovers} elections=${elections} leaders=${leaders} />
+    <${Unreached} site=${site} />
+    ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
+    ${[...warnings].map((text) => html`<p class="hint" key=${text}><${Said} text=${sentence(text)} /></p>`)}
+    ${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}
+    <${Elections} site=${site} elections=${elections} asked=${asked} />`;
+}
+
+/** Returns the leader of a group, according to the reachable nodes with the highest term. */
+export function leaderOf(site, group) {
+  const said = site.of(group).filter((node) => node.stream && node.status?.groups[group]);
+  const latest = Math.max(...said.map((node) => node.status.groups[group].term));
+  const knowing = said.filter((node) => node.status.groups[group].term === latest);
+  return knowing.map((node) => node.status.groups[group].leader).find((leader) => leader) ?? null;
+}
+
+/** True if the node runs without this group, because its data is damaged or too new. */
+export function takesNoPart(node, group) {
+  return Boolean(node?.stream && node.status && !node.status.groups[group]);
+}
+
+/** Returns the ids of the voters that run the group but are not ready, for example after the loss of their disk. */
+export function unreadyOf(site, group) {
+  const nodes = site.reporting(group);
+  const voters = nodes[0]?.status.groups[group].voters ?? [];
+  return nodes.filter((node) => node.stream && voters.includes(node.id) && !node.isReady(group)).map(({ id }) => id).sort();
+}
+
+function Summary({ site, groups }) {
+  if (!site.door) return html`<p class="summary warned" role="status">Looking for a reachable node.</p>`;
+  const nodes = [...site.nodes.values()];
+  if (nodes.some((node) => node.isAsked)) return html`<p class="summary" role="status">Loading the node status.</p>`;
+  const gone = nodes.filter((node) => node.isGone);
+  const leaderless = groups.filter((group) => !leaderOf(site, group));
+  const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
+  // Without a leader, no node is ready.
+  const unready = [...new Set(groups.flatMap((group) => (leaderless.includes(group) ? [] : unreadyOf(site, group))))];
+  const isBad = leaderless.length || site.unreached.length;
+  const isWell = !isBad && !gone.length && !absent.length && !unready.length;
+  const said = [
+    ...leaderless.map((group) => `${TITLES[group]}: no leader.`),
+    ...site.unreached.filter((group) => !groups.includes(group)).map((group) => `${TITLES[group]}: no node responds.`),
+    gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
+    absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
+    notReady(unready),
+    isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
+  ];
+  return html`<p class="summary ${isWell ? "well" : isBad ? "bad" : "warned"}" role="status">
+    ${said.filter(Boolean).join(" ")}</p>`;
+}
+
+/** The warning of each group, as [history column, text for the count, link to the sorted list]. */
+const TROUBLE = {
+  lock: ["lock.waiting", (number) => `${plural(number, "owner")} waiting`, to("locks", { sort: "waiting" })],
+  queue: ["queue.dead", (number) => plural(number, "dead letter"), to("queues", { sort: "dead" })],
+};
+
+function Trouble({ group, measured }) {
+  const [column, say, list] = TROUBLE[group] ?? [];
+  const number = measured?.columns[column]?.at(-1);
+  return number ? html`<a class="end" href=${list}>${say(number)}</a>` : null;
+}
+
+function Group({ site, group, histories }) {
+  const nodes = site.of(group);
+  const leader = leaderOf(site, group);
+  const leading = site.nodes.get(leader);
+  const lags = leading?.stream ? leading.status?.groups[group]?.peer_lags : null;
+  const term = Math.max(0, ...nodes.map((node) => node.status?.groups[group]?.term ?? 0));
+  return html`<section class="card" aria-labelledby="group-${group}">
+    <div class="title">
+      <h2 id="group-${group}">${TITLES[group]}</h2>
+      <p>${leader ? html`<strong>${leader}</strong> leads in term ${count(term)}` : nodes.some((node) => node.isAsked) ? "" : "No leader"}</p>
+      <${Trouble} group=${group} measured=${histories[leader]} />
+    </div>
+    <div class="scroll" tabindex="0" role="group" aria-label="Nodes of ${TITLES[group]}">
+      <table class="nodes stacked">
+        <thead><tr>
+          <th scope="col">Node</th><th scope="col">Role</th><th scope="col" class="strip">Last two minutes</th>
+          ${Object.keys(FACTS).map((name) => html`<th scope="col" class="number">${name}</th>`)}
+        </tr></thead>
+        <tbody>${nodes.map((node) => html`<${Row} key=${node.id} node=${node} group=${group} lacks=${lags?.[node.id]} />`)}</tbody>
+      </table>
+    </div>
+  </section>`;
+}
+
+/** The largest number that fits in a column. After a restore, indexes have 15 digits. */
+const FITTING_MAX = 99_999_999;
+const compact = new Intl.NumberFormat("en", { notation: "compact" });
+
+function fitted(number, shorten) {
+  return number > FITTING_MAX ? html`<span title=${count(number)}>${shorten(number)}</span>` : count(number);
+}
+
+/** The indexes of a group's nodes differ in their last digits. */
+function lastDigits(index) {
+  return `…${count(index).slice(-7)}`;
+}
+
+/**
+ * A node that is down or cut off does not know what it has missed, but the leader does. `lacks` is the leader's count.
+ * It is a lower bound if the node has not responded to this leader. Older releases do not report it.
+ */
+function behind(node, is, lacks) {
+  if (node.stream && is) return fitted(Math.max(is.lag, lacks ?? 0), compact.format);
+  return lacks === undefined ? "–" : html`≥ ${fitted(lacks, compact.format)}`;
+}
+
+/** The columns of the node table. Each function formats a value from `is`, the node's status for the group. */
+const FACTS = {
+  Term: (_, is) => count(is?.term),
+  Committed: (_, is) => fitted(is?.commit_index, lastDigits),
+  Applied: (_, is) => fitted(is?.applied_index, lastDigits),
+  Behind: behind,
+  Log: (_, is) => bytes(is?.log_bytes),
+  "Disk free": (node) => bytes(node.status?.disk?.free_bytes),
+  "Read lease": (node, is) => (!node.stream ? "–" : is?.read_lease_ms === null ? "not used" : is?.read_lease_ms ? "valid" : "none"),
+  Up: (node, is) => (node.stream ? duration(is?.uptime_s) : "–"),
+};
+
+function Row({ node, group, lacks }) {
+  const is = node.status?.groups[group];
+  const role = node.isGone ? "gone" : node.status ? (is?.role_name ?? "absent") : "asked";
+  const reason = node.stream ? node.status?.not_ready[group] : null;
+  return html`<tr class="${role} ${reason ? "explained" : ""}">
+    <th scope="row">${node.id}</th>
+    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} /></td>
+    <td class="strip"><${Strip} spans=${node.roles[group] ?? []} id=${node.id} /></td>
+    ${Object.entries(FACTS).map(([name, tell]) => html`
+      <td class="number ${node.isGone && tell !== behind ? "old" : ""}" data-name=${name}>${tell(node, is, lacks)}</td>`)}
+  </tr>
+  ${reason ? html`<tr><td class="reason wide" colspan=${3 + Object.keys(FACTS).length}>${node.id}: <${Said} text=${sentence(reason)} /></td></tr>` : null}`;
+}
+
+const ROLE_WORDS = {
+  leader: "leader", follower: "follower", candidate: "candidate", absent: "data unusable", gone: "unreachable",
+  asked: "connecting", unknown: "not observed",
+};
+
+/** Draws a timeline of a node's roles. The right edge is the current time. */
+function Strip({ spans, id }) {
+  const now = spans.at(-1)?.to ?? 0;
+  const x = (at) => Math.max(0, ROLES_SECONDS - (now - at) / 1000);
+  return html`<svg class="strip" viewBox="0 0 ${ROLES_SECONDS} 10" preserveAspectRatio="none" role="img"
+      aria-label="${id} was ${spans.map(({ role }) => ROLE_WORDS[role]).join(", then ")}">
+    ${spans.map(({ role, from, to }) => html`
+      <rect class=${role} x=${x(from)} width=${Math.max(0.6, x(to) - x(from))} y="0" height="10" />`)}
+  </svg>`;
+}
+
+function sentence(text) {
+  const begun = text.charAt(0).toUpperCase() + text.slice(1);
+  return /[.!?]$/.test(begun) ? begun : `${begun}.`;
+}

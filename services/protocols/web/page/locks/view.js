@@ -1,0 +1,114 @@
+// The locks view: the list of locks, the details of one lock, and the wait-for graph.
+
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { Past } from "../charts/item_charts.js";
+import { AskFirst, Countdown, Pager, Problem, Tag, useAnswer } from "../shared/components.js";
+import { Details } from "../shared/details_panel.js";
+import { Filter, SortBy, filterOf } from "../shared/filter_and_sort.js";
+import { count, plural } from "../shared/format.js";
+import { Name } from "../shared/names.js";
+import { change, to, withoutEmpty } from "../shared/route.js";
+import { Graph } from "./wait_graph.js";
+
+const ROWS_MAX = 50;
+
+export function Locks({ site, asked }) {
+  const isGraph = asked.show === "graph";
+  return html`
+    <div class="title">
+      <h1>Locks</h1>
+      <nav class="tabs" aria-label="Lock views">
+        <a href=${to("locks", { ...asked, show: "" })} aria-current=${isGraph ? null : "page"}>Held</a>
+        <a href=${to("locks", { ...asked, show: "graph" })} aria-current=${isGraph ? "page" : null}>Who waits for whom</a>
+      </nav>
+    </div>
+    ${isGraph ? html`<${Graph} site=${site} asked=${asked} />` : html`
+      <${List} site=${site} asked=${asked} />
+      ${asked.key ? html`<${Lock} key=${asked.key} site=${site} name=${asked.key} />` : null}`}`;
+}
+
+function List({ site, asked }) {
+  const contains = filterOf(asked);
+  const body = withoutEmpty({ contains, sort: asked.sort, after: asked.after, limit: ROWS_MAX, totals: true });
+  const { answer, isOld, problem, at } = useAnswer(site, "lock.list", body, { isKept: true });
+  return html`<section class="card" aria-label="Held locks">
+    <div class="title">
+      <${Filter} asked=${asked} />
+      ${answer ? html`<p>Total: ${plural(answer.totals.locks, "lock")} and ${
+        plural(answer.totals.waiting, "owner")} waiting</p>` : null}
+    </div>
+    <${Problem} error=${problem} />
+    ${answer && !isOld && !answer.locks.length ? html`<p class="quiet">${answer.next ? "No matches yet. Try the next page."
+      : `Nobody ${asked.sort ? "waits for" : "holds"} a lock${contains ? " with a matching name" : ""}.`}</p>` : null}
+    ${answer?.locks.length || asked.sort ? html`<div class="scroll" tabindex="0" role="group" aria-label="Held locks"><table>
+      <thead><tr>
+        <${SortBy} by="name" asked=${asked}>Lock<//><${SortBy} by="waiting" asked=${asked}>Waiting<//>
+        <th scope="col">Held by</th><th scope="col" class="number">Expires in</th><th scope="col">Mode</th>
+      </tr></thead>
+      <tbody>${answer?.locks.map((lock) => html`<tr key=${lock.key} class=${lock.key === asked.key ? "chosen" : null}>
+        <th scope="row"><a href=${to("locks", { ...asked, key: lock.key })}><${Name} of=${lock.key} /></a></th>
+        <td class="number">${lock.queue_length ? html`<${Tag} kind="waiting">${count(lock.queue_length)}<//>` : 0}</td>
+        <td><${Name} of=${lock.holders[0]?.owner ?? ""} />${
+          lock.holder_count > 1 ? html` <span class="quiet">and ${count(lock.holder_count - 1)} more</span>` : null}</td>
+        <td class="number"><${Countdown} seconds=${lock.holders[0]?.expires_in_s} at=${at} /></td>
+        <td>${lock.mode}</td>
+      </tr>`)}</tbody>
+    </table></div>` : null}
+    <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => isOld || change({ after })} />
+  </section>`;
+}
+
+/** Shows the holders of a lock, and its waiters in the order in which they will be served. */
+function Lock({ site, name }) {
+  const { answer, problem, at, again } = useAnswer(site, "lock.status", { key: name }, { every: 1000 });
+  const force = async () => {
+    await site.ask("lock.force_release", { key: name });
+    again();
+  };
+  const release = async ({ owner, token }) => {
+    const { ok } = await site.ask("lock.release", { key: name, client_id: owner, token });
+    if (!ok) throw new Error("This owner's hold has already ended.");
+    again();
+  };
+  const says = answer ? (answer.held ? `held by ${plural(answer.holder_count, "owner")}, ${answer.mode}` : "free") : "";
+  const tools = html`
+    <a href=${to("locks", { show: "graph", key: name })}>Who waits for whom</a>
+    ${answer?.held && site.may("admin") ? html`<${AskFirst} name="Force release" isDangerous onYes=${force}>
+      <p><strong><${Name} of=${name} /></strong>${` is taken from ${plural(answer.holder_count, "owner")}. They are not notified and may
+        keep working. Their writes can be recognized by their lower fencing token.`}</p>
+      ${answer.queue_length ? html`<p>${plural(answer.queue_length, "owner")}${
+        answer.queue_length === 1 ? " waits for it, and gets it at once." : " wait for it; the first gets it at once."}</p>` : null}
+    <//>` : null}`;
+  return html`<${Details} of=${name} says=${says} tools=${tools} onClose=${() => change({ key: "" })}>
+    <${Problem} error=${problem} />
+    ${answer?.held ? html`<div class="halves">
+      <${People} title="Holders" rows=${answer.holders} total=${answer.holder_count} columns=${[
+        ["Token", (each) => html`<span class="number">${String(each.token)}</span>`],
+        ["Expires in", (each) => html`<${Countdown} seconds=${each.expires_in_s} at=${at} />`],
+        ...(site.may("client") ? [["If it is yours", (each) => html`<${AskFirst} name="Release" onYes=${() => release(each)}>
+          <p><strong><${Name} of=${name} /></strong> is released on behalf of <strong><${Name} of=${each.owner} /></strong>. Do this
+            only if your client has stopped. A running client is not notified.</p><//>`]] : []),
+      ]} />
+      <${People} title="Waiters, in order" rows=${answer.waiters} total=${answer.queue_length} columns=${[
+        ["Times out in", (each) => html`<${Countdown} seconds=${each.deadline_in_s} at=${at} />`],
+      ]} />
+    </div>` : null}
+    <h3 class="apart">History</h3>
+    <${Past} site=${site} group="lock" item=${{ key: name }} />
+  <//>`;
+}
+
+function People({ title, rows, total, columns }) {
+  return html`<div>
+    <h3>${title}</h3>
+    ${rows.length ? html`<div class="scroll" tabindex="0" role="group" aria-label=${title}><table>
+      <thead><tr><th scope="col">Owner</th><th scope="col">Mode</th><th scope="col">Via node</th>
+        ${columns.map(([name]) => html`<th scope="col">${name}</th>`)}</tr></thead>
+      <tbody>${rows.map((each, place) => html`<tr key=${each.token ?? `${place} ${each.owner}`}>
+        <th scope="row"><${Name} of=${each.owner} /></th><td>${each.mode}</td><td>${each.node}</td>
+        ${columns.map(([, show]) => html`<td>${show(each)}</td>`)}
+      </tr>`)}</tbody>
+    </table></div>` : html`<p class="quiet">Nobody.</p>`}
+    ${total > rows.length ? html`<p class="quiet">and ${count(total - rows.length)} more</p>` : null}
+  </div>`;
+}

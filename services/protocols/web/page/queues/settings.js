@@ -1,0 +1,71 @@
+// Shows, explains and edits the settings of one queue.
+
+import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { AskFirst, useAnswer } from "../shared/components.js";
+import { bytes, count, duration } from "../shared/format.js";
+import { Name } from "../shared/names.js";
+
+const seconds = (value) => (value ? duration(value) : "none");
+
+/** Maps each field of `/queue/config` to [label, format function, explanation]. */
+const SETTINGS = {
+  visibility: ["Time to acknowledge, seconds", duration, "After this time, the message is redelivered."],
+  max_deliveries: ["Deliveries", count, "At this limit, a message becomes a dead letter. 0: no limit."],
+  retry_delay: ["Retry delay, seconds", seconds, "Delay after the first failed delivery. 0: no delay."],
+  retry_factor: ["Retry factor", count, "Multiplies the delay after each further delivery."],
+  retry_delay_max: ["Maximum retry delay, seconds", duration, "The delay stops growing here."],
+  message_ttl: ["Time to live, seconds", seconds, "A waiting message expires after this time, unless it has its own TTL. 0: never."],
+  dedup_window: ["Deduplication window, seconds", duration, "How long a dedup_id in window mode blocks duplicates."],
+  max_messages: ["Messages", count, "Above this, new messages are refused."],
+  max_bytes: ["Bytes", bytes, "Above this, new messages are refused."],
+  max_dead: ["Dead letters", count, "Above this, the oldest are dropped. 0: keep none."],
+  max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped. 0: keep none."],
+  dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from its failure. 0: forever."],
+};
+
+/** The settings that can remove existing messages. */
+const REMOVING = ["message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"];
+/** Additional timeout while the cluster counts these messages. */
+const COUNTING_SECONDS_MAX = 60;
+const REMOVALS = { messages: "Messages lost", dead: "Dead letters lost", expiring: "Messages that expire earlier" };
+
+function describe(removes = {}) {
+  return Object.keys(REMOVALS).filter((name) => removes[name]).map((name) => `${REMOVALS[name]}: ${count(removes[name])}.`).join(" ");
+}
+
+/** Shows what the settings in `body` would remove. */
+function Preview({ site, body }) {
+  const { answer } = useAnswer(site, "queue.config", { ...body, dry_run: true }, { every: 0 });
+  const text = answer ? describe(answer.removes) || "No existing message is affected." : "This may remove existing messages.";
+  return html`<p role="status"><strong>${text}</strong></p>`;
+}
+
+/** `are` has the settings from `/queue/stats`. `tell` is called with a message about the completed action. */
+export function Settings({ site, queue, are, tell }) {
+  const [typed, setTyped] = useState({});
+  const now = (name) => are[name] ?? 0;
+  const changed = Object.keys(typed).filter((name) => typed[name] !== "" && Number(typed[name]) !== now(name));
+  const body = { queue, ...Object.fromEntries(changed.map((name) => [name, Number(typed[name])])) };
+  const mayRemove = changed.some((name) => REMOVING.includes(name));
+  const save = async () => {
+    const { removes } = await site.ask("queue.config", body, { wait: mayRemove ? COUNTING_SECONDS_MAX : 0 });
+    setTyped({});
+    tell(`The settings are changed. ${describe(removes)}`.trim());
+  };
+  return html`
+    <fieldset class="fields" disabled=${!site.may("client")}>
+      <legend class="unseen">Settings</legend>
+      ${Object.entries(SETTINGS).map(([name, [label, say, meaning]]) => html`<label key=${name}>
+        <span>${label} <span class="quiet">now ${say(now(name))}</span></span>
+        <input type="number" min="0" step="any" value=${typed[name] ?? now(name)}
+          onInput=${(event) => setTyped({ ...typed, [name]: event.target.value })} />
+        <span class="quiet">${meaning}</span></label>`)}
+    </fieldset>
+    ${site.may("client") ? html`<${AskFirst} name="Change settings" yes="Change" disabled=${!changed.length} onYes=${save}>
+      <p>New settings for <strong><${Name} of=${queue} /></strong>:</p>
+      <ul>${changed.map((name) => {
+        const [label, say, meaning] = SETTINGS[name];
+        return html`<li key=${name}>${label}: ${say(now(name))} → <strong>${say(Number(typed[name]))}</strong>. ${meaning}</li>`;
+      })}</ul>
+      ${mayRemove ? html`<${Preview} site=${site} body=${body} />` : null}<//>` : null}`;
+}

@@ -1,0 +1,39 @@
+// Runs a redrive, purge or delete to its end, and shows its progress.
+
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { useAnswer } from "../shared/components.js";
+import { count } from "../shared/format.js";
+
+const POLL_MS = 300;
+/** Timeout during an upgrade, when the cluster responds only at the end. */
+const BLOCKING_SECONDS_MAX = 600;
+const VERBS = { purge: "Purging", delete: "Deleting", redrive: "Sending back", change_delay: "Changing delays" };
+
+/** Returns the response that the operation has at its end. */
+export async function sweep(site, operation, body) {
+  const answer = await site.ask(operation, { ...body, background: true }).catch((error) => {
+    if (error.status !== 400) throw error;
+    return site.ask(operation, body, { wait: BLOCKING_SECONDS_MAX });
+  });
+  if (!answer.sweep_id) return answer;
+  const { queue } = body;
+  const { done, limit } = await waitEnd(site, { queue, sweep_id: answer.sweep_id });
+  if (operation !== "queue.redrive") return { ...answer, purged: done };
+  return { ...answer, moved: done, limit, dead: (await site.ask("queue.stats", { queue })).dead };
+}
+
+async function waitEnd(site, query) {
+  for (;;) {
+    const row = await site.ask("queue.sweeps", query).then(({ sweeps }) => sweeps[0], () => null);
+    if (!row) throw new Error("The operation has started, and the cluster will finish it. Its progress is unknown.");
+    if (row.state !== "running") return row;
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  }
+}
+
+/** Shows the running sweeps of a queue, including those of other clients. */
+export function Sweeps({ site, queue }) {
+  const { answer } = useAnswer(site, "queue.sweeps", { queue }, { every: 1000 });
+  return (answer?.sweeps ?? []).filter(({ state }) => state === "running").map((each) => html`
+    <p role="status" key=${each.sweep_id}>${VERBS[each.operation]}: ${count(each.done)} of ${count(each.count)} messages.</p>`);
+}

@@ -1,0 +1,23 @@
+// Filter and sort controls for long lists. Their state is stored in the URL.
+
+import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { Search } from "./components.js";
+import { change } from "./route.js";
+
+/** The name filter of a list. Older links use the URL parameter `prefix` instead of `contains`. */
+export function Filter({ asked }) {
+  return html`<${Search} label="Name contains" value=${filterOf(asked)}
+    onChange=${(contains) => change({ contains, prefix: "", after: "" }, { replace: true })} />`;
+}
+
+export function filterOf({ contains, prefix }) {
+  return contains ?? prefix;
+}
+
+/** A column heading that sorts the list. Numbers sort in descending order, and names alphabetically. */
+export function SortBy({ by, asked, children }) {
+  const isName = by === "name";
+  const order = by !== (asked.sort ?? "name") ? null : isName ? "ascending" : "descending";
+  return html`<th scope="col" class=${isName ? null : "number"} aria-sort=${order}>
+    <button class="sort" onClick=${() => change({ sort: isName ? "" : by, after: "" })}>${children}</button></th>`;
+}
