@@ -1,0 +1,142 @@
+"""The lock API of `mufakat.sync`."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from threading import Thread, current_thread
+from types import TracebackType
+
+import mufakat
+
+from .._threads import Portal
+from ..errors import LockLost, Unavailable
+from ..locks import lost_error
+
+
+class Held:
+    """A held lock; see `mufakat.Held`."""
+
+    def __init__(self, portal: Portal, held: mufakat.Held) -> None:
+        self.key: str = held.key
+        self.token: int = held.token
+        self.tokens: dict[str, int] = held.tokens
+        self.owner: str = held.owner
+        self._portal = portal
+        self._held = held
+        self._process = os.getpid()
+
+    def __repr__(self) -> str:
+        return repr(self._held)
+
+    @property
+    def lost(self) -> bool:
+        """True if another owner may hold the lock."""
+        return self._held.lost
+
+    @property
+    def expires_in(self) -> float:
+        """Seconds for which the lock is certainly held without another renewal."""
+        return self._held.expires_in
+
+    def ensure_held(self) -> None:
+        """Checks that the lock is still held. Call it before a side effect that must not happen twice.
+
+        Raises:
+            LockLost: another owner may hold the lock.
+        """
+        self._held.ensure_held()
+
+    def safe(self) -> bool:
+        """Returns True if the lock is certainly held at this moment."""
+        return self._held.safe()
+
+    def sleep_or_lost(self, seconds: float) -> bool:
+        """Sleeps for `seconds`, or until the lock is lost. Returns True if the lock is lost."""
+        return self._portal.run(self._held.sleep_or_lost(seconds))
+
+    def release(self, *, done: bool = False) -> bool:
+        """Releases the lock. Returns False if it was already lost. In a forked child, it releases nothing."""
+        if self._process != os.getpid():
+            return not self.lost
+        try:
+            return self._portal.run(self._held.release(done=done))
+        except BaseException:
+            # Ctrl-C may have cancelled the release. Repeat it in the background, or the lock is renewed forever.
+            with suppress(Unavailable):
+                self._portal.begin(self._held.release(done=done))
+            raise
+
+
+class Lock:
+    """A lock for use in a `with`; see `mufakat.Lock`. Many threads can use the same object concurrently."""
+
+    def __init__(self, portal: Portal, lock: mufakat.Lock) -> None:
+        self.key: str = lock.key
+        self._portal = portal
+        self._lock = lock
+        #: One `Held` per thread: a thread that lost the lock may still be inside its `with` when another enters.
+        self._entered: dict[Thread, Held] = {}
+
+    def acquire(self) -> Held:
+        """Acquires the lock, and renews it until `Held.release` is called."""
+        taken: list[mufakat.Held] = []
+        is_wanted = True
+
+        async def take() -> None:
+            taken.append(await self._lock.acquire())
+            if not is_wanted:
+                await give_back()
+
+        async def give_back() -> None:
+            for held in taken:
+                await held.release()
+
+        try:
+            self._portal.run(take())
+            return Held(self._portal, taken[0])
+        except BaseException:
+            # The lock may have been granted just before a Ctrl-C. Release it, or it is renewed forever.
+            is_wanted = False
+            with suppress(Unavailable):
+                self._portal.begin(give_back())
+            raise
+
+    def lead(self) -> Leadership:
+        """Returns a context manager for leader election. It waits for the lock without a time limit."""
+        return Leadership(self._portal, self._lock.for_leading())
+
+    def __enter__(self) -> Held:
+        thread = current_thread()
+        # Do not call anything after `acquire`: a Ctrl-C during such a call would skip `__exit__` and leak the lock.
+        held = self._entered[thread] = self.acquire()
+        return held
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        held = self._entered.pop(self._exiting_caller())
+        if not held.release(done=self._lock.period is not None and error is None) and error is None:
+            raise lost_error(self.key)
+
+    def _exiting_caller(self) -> Thread:
+        """Returns the current thread if it entered the `with`. Otherwise picks one that did, dead threads first."""
+        if current_thread() in self._entered:
+            return current_thread()
+        return min(tuple(self._entered), key=Thread.is_alive)
+
+
+class Leadership:
+    """A context manager that waits until this process is the leader. `Held.safe` tells whether it still is."""
+
+    def __init__(self, portal: Portal, lock: mufakat.Lock) -> None:
+        self._lock = Lock(portal, lock)
+
+    def __enter__(self) -> Held:
+        return self._lock.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        with suppress(LockLost):
+            self._lock.__exit__(kind, error, trace)

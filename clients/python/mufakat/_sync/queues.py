@@ -1,0 +1,293 @@
+"""The queue API of `mufakat.sync`. A `progress` function runs in the thread of the client."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import datetime
+from types import TracebackType
+from typing import Any, Generic, ParamSpec, overload
+
+import mufakat
+
+from .._arguments import several
+from .._sweeps import Progress
+from .._threads import Portal
+from ..backoff import Backoff
+from ..messages import RETRY, Draft, Payload
+from ..moves import Move
+from ..queue_admin import DeadLetter
+from ..queues import Dedup, Worker
+from ..schedules import Missed, Schedule
+
+Arguments = ParamSpec("Arguments")
+
+
+class Message(Generic[Payload]):
+    """A delivered message; see `mufakat.Message`."""
+
+    def __init__(self, portal: Portal, message: mufakat.Message[Payload]) -> None:
+        self.id: str = message.id
+        self.payload = message.payload
+        self.delivery: int = message.delivery
+        self.is_suspect: bool = message.is_suspect
+        self.queue: str = message.queue
+        self.headers: Mapping[str, Any] = message.headers
+        self._portal = portal
+        self._message = message
+        self._process = os.getpid()
+
+    def __repr__(self) -> str:
+        return repr(self._message)
+
+    @property
+    def has_ended(self) -> bool:
+        """True once the program has settled the message by ack, nack or reject."""
+        return self._message.has_ended
+
+    @property
+    def lost(self) -> bool:
+        """True if the message was cancelled or requeued. After a requeue, another consumer may have it."""
+        return self._message.lost
+
+    def ack(self, *, then: Iterable[Draft] = ()) -> bool:
+        """Acknowledges the message, and sends the messages in `then` atomically; see `mufakat.Message.ack`."""
+        return self._portal.run(self._message.ack(then=then))
+
+    def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
+        """Requeues the message for redelivery after `delay` seconds. `reason` is stored for operators."""
+        return self._portal.run(self._message.nack(delay, reason=reason))
+
+    def give_back(self) -> bool:
+        """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
+        return self._portal.run(self._message.give_back())
+
+    def reject(self, *, reason: str | None = None) -> bool:
+        """Moves the message to the dead letters. `reason` is stored with it."""
+        return self._portal.run(self._message.reject(reason=reason))
+
+    def extend(self, visibility: float) -> None:
+        """Hides the message for another `visibility` seconds. Consumers call this automatically."""
+        self._portal.run(self._message.extend(visibility))
+
+    def __enter__(self) -> Message[Payload]:
+        self._message.on_entered()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        # A forked child must not settle the message of its parent.
+        if not self.has_ended and not self.lost and self._process == os.getpid():
+            self._portal.run(self._message.end_by(error))
+
+
+class DeadLetters:
+    """The dead letters of one queue; see `mufakat.DeadLetters`."""
+
+    def __init__(self, portal: Portal, dead: mufakat.DeadLetters) -> None:
+        self._portal = portal
+        self._dead = dead
+
+    def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
+        """Returns dead letters, oldest first. `after` is an id to start after; `contains` filters by payload text."""
+        return self._portal.run(self._dead.list(limit, after=after, contains=contains))
+
+    def redrive(self, ids: Iterable[str] | None = None, *, progress: Progress | None = None) -> int:
+        """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number."""
+        chosen = None if ids is None else [*several(ids, "ids")]
+        return self._portal.run(self._dead.redrive(chosen, progress=progress))
+
+
+class Queue:
+    """A message queue; see `mufakat.Queue`."""
+
+    def __init__(self, portal: Portal, queue: mufakat.Queue) -> None:
+        self.name: str = queue.name
+        self.dead: DeadLetters = DeadLetters(portal, queue.dead)
+        self._portal = portal
+        self._queue = queue
+
+    def send(
+        self,
+        payload: Any,
+        *,
+        key: str | None = None,
+        delay: float = 0.0,
+        at: datetime | None = None,
+        priority: int = 0,
+        ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+        dedup: Dedup = "until_done",
+        headers: Mapping[str, Any] | None = None,
+    ) -> str:
+        """Enqueues a message. Returns its id, or the id of the existing message with the same `dedup_id`."""
+        sending = self._queue.send(
+            payload,
+            key=key,
+            delay=delay,
+            at=at,
+            priority=priority,
+            ttl=ttl,
+            group=group,
+            dedup_id=dedup_id,
+            dedup=dedup,
+            headers=headers,
+        )
+        return self._portal.run(sending)
+
+    def send_many(
+        self,
+        payloads: Iterable[Any],
+        *,
+        delay: float = 0.0,
+        at: datetime | None = None,
+        priority: int = 0,
+        ttl: float | None = None,
+        group: str | None = None,
+        headers: Mapping[str, Any] | None = None,
+    ) -> list[str]:
+        """Enqueues several messages in order and returns their ids."""
+        # Consume the iterable in this thread, because a slow generator would block the event loop.
+        made = [*several(payloads, "payloads")]
+        sending = self._queue.send_many(
+            made, delay=delay, at=at, priority=priority, ttl=ttl, group=group, headers=headers
+        )
+        return self._portal.run(sending)
+
+    def draft(
+        self,
+        payload: Any,
+        *,
+        delay: float = 0.0,
+        at: datetime | None = None,
+        priority: int = 0,
+        ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+        dedup: Dedup = "until_done",
+        headers: Mapping[str, Any] | None = None,
+    ) -> Draft:
+        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically with the ack."""
+        return self._queue.draft(
+            payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
+            headers=headers,
+        )  # fmt: skip
+
+    def cancel(self, *ids: str) -> dict[str, str]:
+        """Cancels these messages. Maps each id to `cancelled`, `in_flight` or `not_found`."""
+        return self._portal.run(self._queue.cancel(*ids))
+
+    @overload
+    def consume(self, *, concurrency: int = 1) -> Iterator[Message[Any]]: ...
+
+    @overload
+    def consume(self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
+
+    def consume(self, *, type: Any = Any, concurrency: int = 1) -> Iterator[Message[Any]]:
+        """Yields messages as they arrive, until the caller stops iterating."""
+        messages = self._portal.each(self._queue.consume(type=type, concurrency=concurrency))
+        return (Message(self._portal, message) for message in messages)
+
+    @overload
+    def take(self, *, wait: float = 0.0) -> Message[Any] | None: ...
+
+    @overload
+    def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
+
+    def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
+        """Returns one message, or None after `wait` seconds. A node failure does not requeue the message."""
+        message = self._portal.run(self._queue.take(type=type, wait=wait))
+        return None if message is None else Message(self._portal, message)
+
+    @overload
+    def take_many(self, count: int, *, wait: float = 0.0) -> list[Message[Any]]: ...
+
+    @overload
+    def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
+
+    def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
+        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
+        messages = self._portal.run(self._queue.take_many(count, type=type, wait=wait))
+        return [Message(self._portal, message) for message in messages]
+
+    @overload
+    def worker(self, function: Callable[Arguments, Any], /) -> Worker[Arguments]: ...
+
+    @overload
+    def worker(
+        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+    ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
+
+    def worker(
+        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
+    ) -> Any:
+        """Registers a function as a worker of this queue. `Client.run` calls it in a thread for each message."""
+        make = self._queue.worker(type=type, retry=retry, concurrency=concurrency)
+        return make if function is None else make(function)
+
+    # Administration
+
+    def configure(self, **settings: Any) -> None:
+        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
+        self._portal.run(self._queue.configure(**settings))
+
+    def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
+        """Removes the messages in `state`, or all that are not in flight. Returns their number."""
+        return self._portal.run(self._queue.purge(state, progress=progress))
+
+    def delete(self, *, force: bool = False, progress: Progress | None = None) -> int:
+        """Deletes the queue with its messages and settings. Returns the number of messages."""
+        return self._portal.run(self._queue.delete(force=force, progress=progress))
+
+    def stats(self) -> dict[str, Any]:
+        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
+        return self._portal.run(self._queue.stats())
+
+    # Schedules
+
+    def schedule(
+        self,
+        name: str,
+        *,
+        payload: Any,
+        cron: str | None = None,
+        zone: str = "UTC",
+        every: float | None = None,
+        missed: Missed = "last",
+        delay: float = 0.0,
+        priority: int = 0,
+        ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+    ) -> datetime:
+        """Schedules a recurring message, which continues after this program exits. Returns the first due time."""
+        scheduling = self._queue.schedule(
+            name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
+            ttl=ttl, group=group, dedup_id=dedup_id,
+        )  # fmt: skip
+        return self._portal.run(scheduling)
+
+    def unschedule(self, name: str) -> bool:
+        """Deletes a schedule, even if it belongs to another queue. Returns False if the schedule does not exist."""
+        return self._portal.run(self._queue.unschedule(name))
+
+    def schedules(self) -> list[Schedule]:
+        """Returns the schedules of this queue, sorted by name."""
+        return self._portal.run(self._queue.schedules())
+
+    # Moves
+
+    def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
+        """Starts a background job (a "move") that transfers the ready messages to the queue `to`, and returns its id.
+        Without `to`, each message returns to the queue in which it became a dead letter."""
+        return self._portal.run(self._queue.move(to, per_second=per_second))
+
+    def moves(self) -> list[Move]:
+        """Returns the last ten moves from this queue, newest first."""
+        return self._portal.run(self._queue.moves())
+
+    def cancel_move(self, move_id: str) -> bool:
+        """Cancels a move, whichever queue it takes messages from. Returns False if the move is not running."""
+        return self._portal.run(self._queue.cancel_move(move_id))
