@@ -227,7 +227,7 @@ class Calls:
         return answer.body if answer.status == 200 else self.classify(group, link, answer)
 
     def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
-        self.nodes.leave(group, link)
+        self.nodes.avoid(group, link)
         return FailedAttempt(Unavailable(f"The connection to a node was lost ({lost})."), is_unknown=True)
 
     def classify(self, group: str, link: Link, answer: Answer) -> FailedAttempt:
@@ -237,7 +237,7 @@ class Calls:
             pause_s = float(body.get("retry_after_s", 1))
             return FailedAttempt(error_of(body), pause_s=pause_s)
         if status in (499, 500, 503, 504):
-            self.nodes.leave(group, link)
+            self.nodes.avoid(group, link)
             return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
         site = {group: body.get("addresses", ())}
         if status == 404 and body.get("group") == group and self.nodes.learn(link, site):

@@ -80,7 +80,7 @@ class Nodes:
             return None
         if not node.link.is_open:
             # The node is shutting down or has failed.
-            self.leave(group, node.link)
+            self.avoid(group, node.link)
             return None
         return node.link
 
@@ -107,7 +107,7 @@ class Nodes:
             raise Unreachable("the client was closed")
         return finding.result()
 
-    def leave(self, group: str, link: Link) -> None:
+    def avoid(self, group: str, link: Link) -> None:
         """Marks the node as failed, so that the next request to the group uses another node."""
         node = self._nodes[link.address]
         if self._chosen.get(group) is node:
