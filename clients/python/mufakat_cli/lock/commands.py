@@ -1,4 +1,4 @@
-"""The `mufakat lock` commands. `mufakat_cli.lock.running` implements `lock run`.
+"""The `mufakat lock` commands. `acquiring.py` implements `lock acquire`, and `running.py` implements `lock run`.
 
 After `lock acquire` exits, the lock stays held until it expires or is released. By default, each `acquire` uses a
 new owner name, so even two scripts of the same user and host exclude each other. A "hold" is one grant of a lock.
@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from secrets import token_hex
@@ -24,16 +23,15 @@ from ..connection import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
 from ..errors import CommandFailed, Conflict, NoCluster, NotFound
 from ..output import NONE, draw, note, print_table, seconds, visible
 from ..values import Seconds, command_of
-from .periods import Period, period_of
+from .acquiring import acquire_and_print
+from .periods import period_of
 from .wait_graph import WaitGraph, deadlock
 
 if TYPE_CHECKING:
-    from mufakat import Client, Lock
+    from mufakat import Lock
 
 #: The largest value of `--wait` that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
-#: Timeout for releasing the lock after Ctrl-C.
-RELEASE_SECONDS = 2.0
 
 _OWNER = "The owner of the hold. Makes TOKEN optional."
 _PERIOD_START = click.option(
@@ -106,7 +104,7 @@ def acquire_command(
     def print_response(response: Mapping[str, Any]) -> None:
         cluster.print_response(response, lambda: click.echo(response["token"]))
 
-    response = cluster.run(lambda client: _take(client, fields, wait, once, print_response))
+    response = cluster.run(lambda client: acquire_and_print(client, fields, wait, once, print_response))
     if not response["ok"]:
         if response["reason"] == "not_held":
             raise CommandFailed(f"`{key}` was granted, but the hold has already ended.", response)
@@ -338,81 +336,6 @@ def run_command(
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     sys.exit(asyncio.run(LockedCommand(words, lock_with, wait, period).run(client)))
-
-
-async def _take(
-    client: "Client",
-    fields: Mapping[str, Any],
-    wait: float,
-    period: Period | None,
-    print_response: Callable[[Mapping[str, Any]], None],
-) -> dict[str, Any]:
-    """Acquires a lock that stays held after this process exits. Returns the response, in which `ok` may be false.
-
-    Ctrl-C or a failure to print the token releases the lock, because the user would not know that it is held. After
-    the token is printed, Ctrl-C is ignored, because the command has succeeded and is about to exit.
-
-    Args:
-        fields: the fields of `lock.acquire`, except `wait` and `period`.
-        print_response: prints the response if the lock was granted.
-
-    Raises:
-        MufakatError: see `mufakat.errors`.
-        OSError: `print_response` could not print.
-    """
-    from mufakat import MufakatError
-
-    # Check if this owner already holds the lock. If no node is reachable, this fails fast; an acquire might wait.
-    status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
-    had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
-    try:
-        response = await _acquire(client, fields, wait, period, had_it=had_it)
-        if response["ok"]:
-            print_response(response)
-            signal.signal(signal.SIGINT, signal.SIG_IGN)
-            # If Ctrl-C was pressed just before, asyncio raises it here, and the handler below releases the lock.
-            await asyncio.sleep(0)
-    except MufakatError:
-        raise
-    except BaseException:
-        if not had_it:
-            await _release(client, fields["key"], fields["client_id"])
-        raise
-    return response
-
-
-async def _acquire(
-    client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
-) -> dict[str, Any]:
-    """Sends `lock.acquire` and returns the response. After the grant, the call may turn out to belong to another
-    period (for example around midnight). The lock is then released, and acquired again for that period."""
-    from mufakat import MufakatError
-
-    until_s = time.monotonic() + wait
-    if period is not None:
-        await period.choose(client, fields["key"])
-    while True:
-        body = {**fields, "wait": wait} | ({} if period is None else {"period": period.name})
-        response = await client.ask("lock.acquire", body, wait=wait)
-        try:
-            if not response["ok"] or had_it or period is None or await period.confirm(client, fields["key"]):
-                return response
-            await client.ask("lock.release", {"key": fields["key"], "client_id": fields["client_id"]})
-        except MufakatError:
-            await _release(client, fields["key"], fields["client_id"])
-            raise
-        wait = max(until_s - time.monotonic(), 0.0)
-
-
-async def _release(client: "Client", key: str, owner: str) -> None:
-    from mufakat import MufakatError
-
-    try:
-        async with asyncio.timeout(RELEASE_SECONDS):
-            await client.ask("lock.release", {"key": key, "client_id": owner})
-    except (MufakatError, TimeoutError):
-        message = f"`{key}` may still be held. To release it: mufakat lock release {key} --owner {owner}"
-        click.echo(visible(message), err=True)
 
 
 def _me() -> str:
