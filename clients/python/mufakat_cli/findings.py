@@ -31,8 +31,8 @@ ELECTIONS_SECONDS = 600.0
 LIMIT_SHARE = 0.8
 #: The consequence of a full table, by `when_full` of its limit. Other tables evict in normal operation.
 WHEN_FULL = {"rejects": "At the limit, requests fail.", "forgets": "At the limit, data is removed early."}
-#: The limits that reject requests, for older nodes that do not report `when_full`.
-REJECTING_LIMITS = {
+#: The limits that reject requests, for older nodes that do not report `when_full`. Do not add new limits.
+OLDER_REJECTING_LIMITS = {
     "lock": ("holds_max", "waiters_max", "bytes_max"),
     "queue": ("queues_max", "bytes_max"),
     "cache": ("fill_leases_max",),
@@ -264,7 +264,7 @@ def _limits(responses: NodeResponses) -> Iterator[Finding]:
         if limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"]
     }  # fmt: skip
     for (group, name), limit in high.items():
-        when_full = "rejects" if name in REJECTING_LIMITS.get(group, ()) else limit.get("when_full")
+        when_full = limit.get("when_full", "rejects" if name in OLDER_REJECTING_LIMITS.get(group, ()) else None)
         if when_full in WHEN_FULL:
             what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
             other = "raise the limit on the web page" if "default" in limit else "see docs/limits.md"
