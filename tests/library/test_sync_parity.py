@@ -1,16 +1,13 @@
-"""Tests that `mufakat.sync` has the same API as `mufakat`, and that the library has no import cycles."""
+"""Tests that `mufakat.sync` has the same API as `mufakat`."""
 
-import ast
 import inspect
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 import mufakat
 import mufakat.sync
-from tests.test_architecture import find_cycle
 
 #: Only in the sync API: `begin` gives access to the asyncio client, where `name` is an instance attribute.
 WITHOUT_ASYNCIO = {"Client": {"begin", "name"}}
@@ -62,18 +59,3 @@ def test_importing_the_package_also_imports_its_public_modules():
 
 def test_both_connect_functions_have_the_same_arguments():
     assert arguments(mufakat.connect) == arguments(mufakat.sync.connect)
-
-
-def test_library_and_cli_have_no_import_cycles():
-    """Imports that are used only for types count too."""
-    folder = Path(mufakat.__file__).parents[1]
-    modules = {f"{path.parent.name}.{path.stem}": path for path in folder.glob("mufakat*/*.py")}
-    known: dict[str, frozenset[str]] = {}
-    for module, path in modules.items():
-        found = {module}
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            if isinstance(node, ast.ImportFrom):
-                found |= {str(node.module), *(f"{node.module}.{alias.name}" for alias in node.names)}
-        known[module] = frozenset((found & modules.keys()) - {module})
-
-    assert [] == find_cycle(known)

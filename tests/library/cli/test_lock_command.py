@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"
 IMPATIENT = (
     sys.executable,
     "-c",
-    "from mufakat_cli import entry, running; running.KILL_SECONDS = 0.1; entry.main()",
+    "from mufakat_cli import entry; from mufakat_cli.lock import running; running.KILL_SECONDS = 0.1; entry.main()",
 )
 #: The CLI on a pseudo-terminal that the test controls. It prints each signal that it forwards.
 AT_A_TERMINAL = (
