@@ -81,6 +81,16 @@ def lock_many_waiters_are_dropped_at_once(log: Version0Replay) -> None:
     log("drop_waiters", "node1", "boot2")
 
 
+def lock_many_requests_of_one_owner_wait_separately(log: Version0Replay) -> None:
+    acquire(log, "k", "holder")
+    for number in range(20):
+        log("acquire", "k", "owner", True, 1_000, HOUR_MS, f"w{number}", "node1", "boot1")
+    log("cancel_wait", "k", "owner", "w19")
+    log.add_state()
+    log("release", "k", "holder")
+    log("cancel_wait", "k", "owner", "w0")
+
+
 def lock_stored_responses_expire_at_once(log: Version0Replay) -> None:
     for number in range(200):
         log("release", "k", "nobody", key=f"key {number}")
@@ -126,6 +136,12 @@ def queue_delivery_is_limited_by_size(log: Version0Replay) -> None:
     log("deq", "q", 5, 0, False)
 
 
+def queue_stored_responses_have_no_size_limit(log: Version0Replay) -> None:
+    log("enq", "q", b"1" * (6 << 20), 0, 0, 0)
+    for _ in range(2):
+        log("pop", "q", False, key="key")
+
+
 def queue_idle_queues_fill_the_group(log: Version0Replay) -> None:
     for number in range(10_000):
         log("config", f"q{number}", None, None, None, None, None, None)
@@ -164,11 +180,11 @@ def cache_many_tags_are_invalidated_during_a_fill(log: Version0Replay) -> None:
 
 
 def cache_one_write_evicts_many_lines(log: Version0Replay) -> None:
-    """The large values fill the 256 MiB exactly, so every small line must go."""
+    """The large lines fill the 256 MiB exactly, so every small line must go."""
     put(log, 3, tags=("t",))
-    value = bytes((1 << 20) - 3)
+    value = bytes((1 << 20) - 4)
     for number in range(256):
-        log("put", f"{number:03}", value, "node1", None, None, [], None)
+        log("put", f"{number:03}", value, "node1", None, None, ["u"], None)
     log("mfill", ["k2 999", "k2 0", "k0 0"], "node1")
     for number in range(256):
         log("delete", f"{number:03}", None, None)
