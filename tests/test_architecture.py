@@ -40,6 +40,7 @@ DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
 MODULES_PER_FOLDER_MAX = 30
 FUNCTION_LINES_MAX = 70
 MODULE_LINES_MAX = 500
+TREE_LINES_MAX = 45
 
 #: The only imports that the Raft core may use: no clock, socket, file, task or logger. `msgspec` is allowed because
 #: each write creates a dozen objects, and its structs are much cheaper than dataclasses.
@@ -319,6 +320,35 @@ def test_a_package_imports_only_lower_layers(package):
 
 def test_every_module_belongs_to_a_layer():
     assert modules_in(*PACKAGES, but=tuple(package for layer in LAYERS for package in layer)) == ["services"]
+
+
+def documented_tree() -> list[str]:
+    """Returns the paths in the tree of docs/design.md, from top to bottom. Each level is indented by two spaces."""
+    block = (ROOT / "docs" / "design.md").read_text("utf-8").partition("```text\n")[2].partition("```")[0]
+    paths, parents = [], []
+    for indent, name in re.findall(r"^( *)(\S+)", block, re.MULTILINE):
+        parents[len(indent) // 2 :] = [name]
+        paths.append("".join(parents).rstrip("/"))
+    return paths
+
+
+def test_the_design_page_shows_two_levels_of_folders_on_one_screen():
+    """Folders without source files, such as `__pycache__`, do not count."""
+    sources = [path.relative_to(ROOT) for kind in ("py", "js") for path in ROOT.glob(f"services/**/*.{kind}")]
+    folders = {"/".join(path.parent.parts[:depth]) for path in sources for depth in (2, 3)}
+    shown = documented_tree()
+
+    assert "services/protocols/web" in folders
+    assert folders - set(shown) == set()
+    assert [path for path in shown if not (ROOT / path).exists()] == []
+    assert len(shown) <= TREE_LINES_MAX
+
+
+def test_the_design_page_shows_the_folders_in_layer_order():
+    layered = [package for layer in LAYERS for package in layer]
+    shown = [path.removesuffix(".py").replace("/", ".") for path in documented_tree()]
+
+    assert [package for package in shown if package in layered] == layered
 
 
 @pytest.mark.parametrize("module", modules_in("raft.core"))

@@ -28,7 +28,7 @@ def source(path: str) -> str:
 def catches(number: int, catcher: str) -> bool:
     """Returns True if the reference `catcher` is valid for the known bug `number`.
 
-    A reference is `planted: NAME`, a file under tests/, or `core/test_log: NAME` for test_NAME in
+    A reference is `planted: NAME`, a file under tests/, or `raft/core/test_log: NAME` for test_NAME in
     tests/raft/core/test_log.py.
     """
     place, _, name = catcher.partition(": ")
@@ -49,7 +49,7 @@ def test_every_reference_in_a_row_exists():
 
 
 @pytest.mark.parametrize(
-    "wrong", ["planted: no_such_bug", "planted: no_noop", "core/test_log: no_such", "core/no.txt"]
+    "wrong", ["planted: no_such_bug", "planted: no_noop", "raft/core/test_log: no_such", "raft/no.txt"]
 )
 def test_an_invalid_reference_is_detected(wrong):
     assert not catches(1, wrong)
