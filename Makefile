@@ -163,8 +163,8 @@ fuzz-http: $(DEV)  ## send requests generated from /openapi.json for ten minutes
 fuzz-lua: $(DEV)  ## run generated Lua scripts and check that none ends its process: SCRIPTS=n SEED=first
 	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz $(if $(SCRIPTS),--scripts $(SCRIPTS)) $(if $(SEED),--seed $(SEED))
 
-bench: $(DEV)  ## run all scenarios (under ten minutes): ONLY=scenario SECONDS=per measurement
-	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
+bench: $(DEV)  ## measure all figures of the docs (about 25 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
+	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
 
 bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload
 	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)")
@@ -187,7 +187,7 @@ bench-transfer: $(DEV)  ## import a million keys from Redis during a leader kill
 bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script
 	$(BIN)/python -m bench.one_writer
 
-bench-report: $(DEV)  ## update the tables of docs/performance.md from the latest results
+bench-report: $(DEV)  ## update the measured tables and charts of the docs from the results of `make bench`
 	@$(BIN)/python -m bench.report
 
 bench-locust: $(BENCH)  ## start Locust's web page on port 8089 to generate load: ADDRESS=http://a.node:8001

@@ -1,6 +1,6 @@
-"""Benchmarks. Shared hosts are noisy, so most benchmarks compare with a baseline or another system in the same run.
+"""Benchmarks. Shared hosts are noisy, so most benchmarks alternate between the systems that they compare.
 
 `scenarios` defines the cases, `users` generates the load, and `systems/` has an adapter for each system under test.
-`measure` runs one case and `results` stores the measurements. The entry points are `python -m bench`, `compare` and
-`peers`. `report` generates the tables of docs/performance.md from their result files.
+`python -m bench` runs the modules of `sections/`, which measure every figure of the docs, and `results` stores the
+measurements. `report/` generates the tables and charts of the docs from them. The other programs only print results.
 """

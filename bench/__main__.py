@@ -1,54 +1,83 @@
-"""Runs all benchmark scenarios in under ten minutes, prints their tables and writes a result file for the report.
+"""Measures every figure of the docs. This takes about 25 minutes on two processors, which must have no other work.
 
-    python -m bench [--only "value size"] [--seconds 2]     (`make bench`)
+    python -m bench [--only dataset] [--seconds 1] [--rounds 5] [--quick]     (`make bench`)
 
-The nodes and the load generator run on the same host. Results from different hosts are not comparable.
+Each finished section replaces its earlier results in build/bench/results.json, so a section can be repeated alone.
+`make bench-report` then updates the docs. If `--only` names a scenario, its table is only printed.
 """
 
 import argparse
-from collections.abc import AsyncIterator, Sequence
+import os
+import time
+import traceback
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from itertools import groupby
+from pathlib import Path
 
-from bench.fill import fill
-from bench.measure import measure
 from bench.program import run_program
-from bench.report import scenario_table
-from bench.results import Point, recording
+from bench.report.tables import scenario_table
+from bench.results import MEASURED, Effort, Section, new_section, read_results, write_results
 from bench.scenarios import SCENARIOS, Scenario
-from bench.systems.baseline import Floor
-from bench.systems.mufakat import Mufakat
-from mufakat_server.common.system.runtime import run
+from bench.sections import dataset, failover, load, memory, redis
+
+SECTIONS: Mapping[str, Callable[[Section], None]] = {
+    "load": load.measure, "redis": redis.measure, "failover": failover.measure, "memory": memory.measure,
+    "dataset": dataset.measure,
+}  # fmt: skip
+#: Only checks that everything runs.
+QUICK = Effort(rounds=1, restarts=1, seconds=0.2, jobs=100, items=20_000, data_mib=8)
 
 
-async def bench(scenarios: Sequence[Scenario], seconds: float) -> int:
-    with recording("results", seconds) as points:
-        for scenario in scenarios:
-            print(f"{scenario.question} ({scenario.name})\n", flush=True)
-            points += [point async for point in _points(scenario, seconds)]
-            print(scenario_table(scenario, points), end="\n\n", flush=True)
-    return 0
+def run_sections(sections: Mapping[str, Callable[[Section], None]], effort: Effort, path: Path = MEASURED) -> int:
+    """Saves each section that finishes, and continues after one that fails. Returns the exit status."""
+    repeat, began = [], time.monotonic()
+    for number, (name, measure) in enumerate(sections.items(), 1):
+        print(f"Section {number} of {len(sections)}: {name}", flush=True)
+        section = new_section(effort)
+        try:
+            measure(section)
+        except Exception:
+            traceback.print_exc()
+            repeat.append(name)
+            continue
+        write_results({**read_results(path), name: section}, path)
+        print(f"Saved {name} in {path} after {(time.monotonic() - began) / 60:.1f} minutes.", flush=True)
+        if section.problems:
+            repeat.append(name)
+    for name in repeat:
+        print(f"The section {name} is incomplete. To repeat it: make bench ONLY={name}")
+    return int(bool(repeat))
 
 
-async def _points(scenario: Scenario, seconds: float) -> AsyncIterator[Point]:
-    # Cases share a cluster, except that preloaded data must not slow other workloads.
-    for (nodes, _), cases in groupby(scenario.cases(), lambda case: (case.nodes, case.state and case.work)):
-        held = 0
-        with Mufakat().running(nodes) as ours, Floor().running(nodes) as floors:
-            for case in cases:
-                if case.state:
-                    held = await fill(ours, case, held)
-                    case = replace(case, state=held)
-                system, addresses = (Floor(), floors) if case.system == Floor.name else (Mufakat(), ours)
-                yield await measure(system, addresses, case, seconds)
+def print_scenario(scenario: Scenario, effort: Effort) -> int:
+    """Measures one scenario and prints its table. Returns the exit status."""
+    print(scenario.question, flush=True)
+    section = new_section(effort)
+    load.measure(section, scenario.cases)
+    print(f"\n{scenario_table(scenario, section.points)}\n")
+    return int(bool(section.problems))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__.splitlines()[0])
-    parser.add_argument("--only", choices=[scenario.name for scenario in SCENARIOS], help="run only this scenario")
-    parser.add_argument("--seconds", type=float, default=2.0, help="duration of a measurement [%(default)s]")
-    options = parser.parse_args()
-    return run(bench([scenario for scenario in SCENARIOS if options.only in (None, scenario.name)], options.seconds))
+    parser.add_argument("--only", choices=[*SECTIONS, *SCENARIOS], help="run only this section or scenario")
+    parser.add_argument("--seconds", type=float, help=f"duration of a run [{Effort().seconds}]")
+    parser.add_argument("--rounds", type=int, help=f"runs of each figure [{Effort().rounds}]")
+    parser.add_argument("--restarts", type=int, help=f"runs of each failover and restart [{Effort().restarts}]")
+    parser.add_argument("--data-mib", type=int, help=f"size of the data set [{Effort().data_mib}]")
+    parser.add_argument("--quick", action="store_true", help="use tiny runs, to check that all sections work")
+    options = vars(parser.parse_args())
+    only, is_quick = options.pop("only"), options.pop("quick")
+    given = {name: value for name, value in options.items() if value is not None}
+    if any(value <= 0 for value in given.values()):
+        parser.error("all numbers must be above 0")
+    # An installed node has its bytecode. Without it, every start would include the compilation.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    scenario = SCENARIOS.get(only)
+    effort = replace(QUICK if is_quick else Effort(rounds=scenario.rounds) if scenario else Effort(), **given)
+    if scenario:
+        return print_scenario(scenario, effort)
+    return run_sections({name: measure for name, measure in SECTIONS.items() if only in (None, name)}, effort)
 
 
 if __name__ == "__main__":

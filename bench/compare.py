@@ -16,9 +16,9 @@ from itertools import product
 from math import comb
 
 from bench.checkout import temporary_worktree
+from bench.formats import spread
 from bench.measure import alternate
 from bench.program import run_program
-from bench.report import spread
 from bench.scenarios import PEER_USERS, Case
 from bench.systems.mufakat import GROUPS, Mufakat
 from bench.users import Address
@@ -53,7 +53,7 @@ async def compare(
     is_any_worse = False
     print(f"{'':12} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
     for work, users in product(works, PEER_USERS):
-        case = Case(scenario="compare", work=work, users=users)
+        case = Case(work=work, users=users)
         pairs = await alternate((Mufakat(), ours), (Mufakat(), others), case, rounds, seconds)
         rate = statistics.median(our.per_second for our, _ in pairs)
         rates = [our.per_second / other.per_second for our, other in pairs]

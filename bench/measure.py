@@ -42,9 +42,9 @@ async def measure(system: System, addresses: Sequence[Address], case: Case, seco
     if not seen.latencies:
         raise Refused(f"No {case.work} succeeded on {system.name}: {seen.refusals[0]}")
     if seen.refusals:
-        print(f"{len(seen.refusals):,} operations failed on {system.name}: {seen.refusals[0]}")
+        print(f"{len(seen.refusals):,} operations failed in {case}: {seen.refusals[0]}")
     return Point(
-        **{**vars(case), "system": system.name},
+        case=case,
         per_second=seen.per_second,
         p50=seen.percentile(0.5),
         p99=seen.percentile(0.99),

@@ -84,9 +84,9 @@ class Nodes:
         for number in range(len(self.ids)):
             self.start(number)
 
-    def wait_ready(self, numbers: Sequence[int] | None = None) -> None:
+    def wait_ready(self, numbers: Sequence[int] | None = None, seconds_max: float = READY_WITHIN_S) -> None:
         """Waits until the given nodes (default: all) are ready. Raises TimeoutError."""
-        give_up = time.monotonic() + READY_WITHIN_S
+        give_up = time.monotonic() + seconds_max
         for number in range(len(self.ids)) if numbers is None else numbers:
             while not self._is_ready(number):
                 if time.monotonic() > give_up:

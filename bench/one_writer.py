@@ -12,9 +12,9 @@ from statistics import median
 from redis import Redis
 
 from bench.checkout import HERE
+from bench.formats import rate, spread, table
 from bench.program import run_program
 from bench.redis_benchmark import cluster_of, run
-from bench.report import rate, spread, table
 
 CLIENTS, COMMANDS = 48, 15_000
 FILL = "for i = 1, ARGV[1] do redis.call('set', 'old:' .. i, i) end return tonumber(ARGV[1])"

@@ -19,17 +19,17 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from multiprocessing import get_context
 from pathlib import Path
 from random import Random
 from statistics import median
 from tempfile import TemporaryDirectory
 
 from bench.checkout import HERE, code_path, programs, temporary_worktree
-from bench.costs.elements import memory_rows
+from bench.costs.elements import element_bytes
+from bench.formats import rate, spread, table
 from bench.nodes import Nodes
 from bench.program import run_program
-from bench.report import rate, spread, table
+from bench.scenarios import OURS, REDIS, REPLICATED_REDIS
 from bench.systems import WRITE, bullmq
 from bench.systems.mufakat import free_addresses, leader_first
 from bench.systems.programs import FIRST_PORT, Missing, from_debian
@@ -52,6 +52,7 @@ RANDOM = "__rand_int__"
 #: Number of different commands that the generator repeats. With too few, a `ZADD` would often change no score.
 GENERATED_COMMANDS = 16 * KEYS
 MEMBERS_PER_ZADD = 500
+BULLMQ = "BullMQ, jobs processed"
 
 #: Measures one server once.
 Measurement = Callable[[], float]
@@ -176,14 +177,14 @@ def chosen_rows(options: argparse.Namespace) -> list[Row]:
     members = partial(prepare_members, options.members)
     rows += [
         Row("`SET`, all columns by the Python generator", generated),
-        Row("BullMQ, jobs processed", partial(prepare_jobs, options.jobs)),
+        Row(BULLMQ, partial(prepare_jobs, options.jobs)),
         Row(f"{options.members:,} members by `ZADD`s of {MEMBERS_PER_ZADD}", members, is_duration=True),
     ]
     return [row for row in rows if any(text in row.name for text in options.only or [""])]
 
 
-def compare(row: Row, servers: Sequence[Server], rounds: int) -> list[str]:
-    """Returns the cells of one row: each server's median, and the first server's speed relative to each other one."""
+def measure_row(row: Row, servers: Sequence[Server], rounds: int) -> dict[Server, list[float]]:
+    """Returns the results of alternating runs. A server has no results if the row does not apply to it."""
     measurements = {server: measure for server in servers if (measure := row.prepare(server))}
     results: dict[Server, list[float]] = {server: [] for server in servers}
     for number in range(rounds):
@@ -191,11 +192,16 @@ def compare(row: Row, servers: Sequence[Server], rounds: int) -> list[str]:
             show_progress(f"{row.name}: run {number + 1} of {rounds}")
             results[server].append(measurements[server]())
     show_progress("")
+    return results
+
+
+def compare(row: Row, servers: Sequence[Server], rounds: int) -> list[str]:
+    """Returns the cells of one row: each server's median, and the first server's speed relative to each other one."""
 
     def cell(values: list[float]) -> str:
         return f"{median(values):.2f} s" if row.is_duration else rate(median(values))
 
-    ours, *others = results.values()
+    ours, *others = measure_row(row, servers, rounds).values()
     cells = [row.name, cell(ours)]
     for theirs in others:
         ratios = [their / our if row.is_duration else our / their for our, their in zip(ours, theirs, strict=False)]
@@ -235,10 +241,25 @@ def cluster_of(checkout: Path) -> Iterator[list[int]]:
         yield [ports[nodes.index(node)] for node in leader_first(nodes, WRITE)]
 
 
-def print_memory(redis_port: int) -> None:
-    print("\n" + table(["memory per element", "Mufakat", "Redis", "ratio"], []), flush=True)
-    for cells in memory_rows(redis_port):
-        print(f"| {' | '.join(cells)} |", flush=True)
+@contextmanager
+def running_servers(rows: Sequence[Row], base: str | None = None) -> Iterator[list[Server]]:
+    """Yields Mufakat, followed by both Redis setups or by the commit `base`. All have the keys that `rows` read."""
+    with ExitStack() as stack:
+        if base:
+            others = [Server(base, stack.enter_context(cluster_of(stack.enter_context(temporary_worktree(base))))[0])]
+        else:
+            [(_, alone_port)] = stack.enter_context(Redis(replicated=False).running(1))
+            [(_, primary_port)] = stack.enter_context(Redis(replicated=True).running(3, FIRST_PORT + 1))
+            others = [Server(REDIS, alone_port), Server(REPLICATED_REDIS, primary_port, waits=True)]
+        servers = [Server(OURS, stack.enter_context(cluster_of(HERE))[0]), *others]
+        for server in servers:
+            fill(server, rows)
+        yield servers
+
+
+def print_memory() -> None:
+    rows = [[name, f"{our:.0f} B", f"{their:.0f} B", f"{our / their:.2f}"] for name, our, their in element_bytes()]
+    print("\n" + table(["memory per element", OURS, REDIS, "ratio"], rows))
 
 
 def main() -> int:
@@ -254,28 +275,16 @@ def main() -> int:
         parser.error("--rounds, --jobs and --members must be at least 1")
     if not (rows := chosen_rows(options)):
         parser.error("no row matches --only")
-    with ExitStack() as stack:
-        if options.base:
-            their_port = stack.enter_context(cluster_of(stack.enter_context(temporary_worktree(options.base))))[0]
-            others = [Server(options.base, their_port)]
-        else:
-            [(_, their_port)] = stack.enter_context(Redis(replicated=False).running(1))
-            [(_, primary_port)] = stack.enter_context(Redis(replicated=True).running(3, FIRST_PORT + 1))
-            others = [Server("Redis", their_port), Server("Redis, two replicas, `WAIT 1`", primary_port, waits=True)]
-        servers = [Server("Mufakat", stack.enter_context(cluster_of(HERE))[0]), *others]
-        for server in servers:
-            fill(server, rows)
-        print(table(["", "Mufakat", *[cell for other in others for cell in (other.name, "ratio")]], []), flush=True)
+    with running_servers(rows, options.base) as servers:
+        print(table(["", OURS, *[cell for other in servers[1:] for cell in (other.name, "ratio")]], []), flush=True)
         for row in rows:
             try:
                 print(f"| {' | '.join(compare(row, servers, options.rounds))} |", flush=True)
             except Missing as error:
                 show_progress("")
                 print(f"Skipped {row.name}: {error}", file=sys.stderr)
-        if not options.base and not options.only:
-            # This process would reuse the memory that the generator has freed, so the elements would seem smaller.
-            with get_context("spawn").Pool(1) as new_process:
-                new_process.apply(print_memory, [their_port])
+    if not options.base and not options.only:
+        print_memory()
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Defines the result file of a benchmark run, with the host, the commit and all measurements.
+"""Defines the result file of `make bench`, which has the host, the commit and the measurements of each section.
 
 Times are in seconds unless the field name has a unit.
 """
@@ -8,11 +8,8 @@ import platform
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from importlib.metadata import version
 from pathlib import Path
 
 import msgspec
@@ -20,22 +17,27 @@ import msgspec
 from bench.checkout import HERE
 from bench.scenarios import Case
 
-FOLDER = HERE / "build" / "bench"
+#: The latest measurements on this host.
+MEASURED = HERE / "build" / "bench" / "results.json"
+#: The measurements that the docs show.
+PUBLISHED = HERE / "docs" / "performance" / "results.json"
 
-#: Packages whose versions affect the results.
-_PACKAGES = ("aiohttp", "msgspec", "uvloop")
 _FSYNCS = 200
+
+#: Row -> column -> the result of each run.
+Samples = dict[str, dict[str, list[float]]]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Point(Case):
-    """A case and its measurement."""
+class Point:
+    """One run of a case."""
 
+    case: Case
     per_second: float
     p50: float
     p99: float
     failures: int = 0
-    #: CPU microseconds per operation over all processes of the system, or 0 if unknown.
+    #: CPU microseconds per operation over all processes that serve clients, or 0 if unknown.
     processor_us: float = 0.0
     #: The part of `processor_us` used by the node that was leader at the start of the measurement.
     leader_us: float = 0.0
@@ -54,42 +56,62 @@ class Machine:
     fsync_us: float
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Effort:
+    """How much the sections measure."""
+
+    #: Runs of each figure.
+    rounds: int = 5
+    #: Runs of a figure that needs a restart or a new cluster for each run.
+    restarts: int = 3
+    #: Duration of a run with constant load.
+    seconds: float = 1.0
+    #: BullMQ jobs per run.
+    jobs: int = 3_000
+    #: Locks, messages, keys or elements whose memory is measured.
+    items: int = 100_000
+    #: Size of the values that are loaded before the restarts.
+    data_mib: int = 1_024
+
+
 @dataclass(slots=True, kw_only=True)
-class Run:
-    """The contents of one result file."""
+class Section:
+    """The measurements of one module of `bench.sections`."""
 
     machine: Machine
     commit: str
     #: UTC, in ISO 8601 format.
     date: str
-    versions: dict[str, str]
-    #: Duration of each measurement.
-    seconds: float
-    points: list[Point]
+    effort: Effort
+    points: list[Point] = field(default_factory=list)
+    samples: Samples = field(default_factory=dict)
+    #: The errors because of which runs are missing.
+    problems: list[str] = field(default_factory=list)
 
-    def write(self, path: Path) -> None:
-        """Writes one line for each point."""
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(msgspec.json.encode(self).replace(b"},{", b"},\n{") + b"\n")
+    def add(self, row: str, column: str, *values: float) -> None:
+        self.samples.setdefault(row, {}).setdefault(column, []).extend(values)
 
 
-@contextmanager
-def recording(kind: str, seconds: float) -> Iterator[list[Point]]:
-    """Yields a list for the measurements. Writes it to a new result file on exit, also after an error."""
+#: Section name -> its measurements.
+Results = dict[str, Section]
+
+
+def new_section(effort: Effort) -> Section:
     date = datetime.now(UTC).isoformat(timespec="seconds")
-    versions = {name: version(name) for name in _PACKAGES}
-    run = Run(machine=_this_machine(), commit=_commit(), date=date, versions=versions, seconds=seconds, points=[])
-    try:
-        yield run.points
-    finally:
-        path = FOLDER / f"{kind}-{date.replace(':', '')}.json"
-        run.write(path)
-        print(f"The results are in {path}.")
+    return Section(machine=_this_machine(), commit=_commit(), date=date, effort=effort)
 
 
-def read_run(path: Path) -> Run:
-    """Reads a result file. Raises msgspec.ValidationError if the file is not a `Run`."""
-    return msgspec.json.decode(path.read_bytes(), type=Run)
+def read_results(path: Path) -> Results:
+    """Returns no sections if the file does not exist. Raises msgspec.DecodeError if it is no result file."""
+    return msgspec.json.decode(path.read_bytes(), type=Results) if path.exists() else {}
+
+
+def write_results(results: Results, path: Path) -> None:
+    """Replaces the file atomically. Each point gets its own line."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = path.with_suffix(".tmp")
+    unfinished.write_bytes(msgspec.json.encode(results).replace(b"},{", b"},\n{").replace(b']},"', b']},\n"') + b"\n")
+    unfinished.replace(path)
 
 
 def _commit() -> str:

@@ -1,27 +1,30 @@
-"""Defines all scenarios that `make bench` measures.
+"""Defines the loads that the load generator measures.
 
-A scenario is a question and the loads that answer it. It runs every combination of the field values that it lists.
-Other fields keep the defaults of `Case`. To measure something new, add a scenario to `SCENARIOS`.
+A scenario is a question and the cases that answer it. It has every combination of the field values that it lists.
+Other fields keep the defaults of `Case`. Scenarios may share a case, which is then measured only once.
 """
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import product
 from typing import Any
 
 from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, WRITE
 
-OURS = "mufakat"
+OURS = "Mufakat"
+ETCD, REDIS, REPLICATED_REDIS, RABBITMQ = PEERS = (
+    "etcd 3.5", "Redis 7.0 alone", "Redis 7.0 with replicas", "RabbitMQ 3.10",
+)  # fmt: skip
 #: The numbers of users with which two systems or two commits are compared.
 PEER_USERS = (1, 64)
+USERS = (1, 8, 64, 512)
+SINGLE_WORKS = (WRITE, READ, LOCK_CYCLE, QUEUE_CYCLE)
+WORKS = (*SINGLE_WORKS, QUEUE_BATCH)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Case:
     """One load for one system."""
 
-    #: Name of the scenario, or of the other system in `make bench-peers`.
-    scenario: str
     #: The operation, as defined in `bench.systems`.
     work: str
     system: str = OURS
@@ -40,30 +43,31 @@ class Case:
 class Scenario:
     """A set of cases. `values` lists the values for each field of `Case`; the last field varies fastest."""
 
-    def __init__(self, name: str, question: str, **values: tuple[Any, ...]) -> None:
-        self.name = name
+    def __init__(self, question: str, *, rounds: int = 5, **values: tuple[Any, ...]) -> None:
         self.question = question
+        self.rounds = rounds
         self.values = values
-
-    def cases(self) -> Iterator[Case]:
-        for combination in product(*self.values.values()):
-            yield Case(scenario=self.name, **dict(zip(self.values, combination, strict=True)))
+        self.cases = [Case(**dict(zip(values, each, strict=True))) for each in product(*values.values())]
 
 
-SCENARIOS = (
-    Scenario(
-        "users", "How much do so many users get done, beside handlers that do nothing?",
-        work=(LOCK_CYCLE, WRITE, READ, QUEUE_CYCLE, QUEUE_BATCH), users=(10, 100, 1_000),
-        system=(OURS, "bare aiohttp"),
+def beside(*peers: str) -> Scenario:
+    return Scenario("How fast are other systems?", work=WORKS, users=PEER_USERS, system=(OURS, *peers))
+
+
+#: The scenarios of docs/performance.md.
+REPORTED = {
+    "users": Scenario("How do throughput and latency grow with the users?", work=WORKS, users=USERS),
+    "nodes": Scenario("What do more nodes cost?", work=SINGLE_WORKS, nodes=(1, 3, 5)),
+    "way": Scenario("What does the stream save?", work=SINGLE_WORKS, users=USERS[-1:], way=("http", "stream")),
+    "value size": Scenario("What do larger values cost?", work=(WRITE, READ), value_bytes=(100, 64_000)),
+    "peers": beside(*PEERS),
+}
+SCENARIOS = {
+    **REPORTED,
+    "spread": Scenario("Does it matter which node a client asks?", work=SINGLE_WORKS, spread=("leader", "all")),
+    # Each round would preload the data again, which takes minutes.
+    "state": Scenario(
+        "Do stored locks, keys and messages slow a cluster down?", rounds=1,
+        work=(LOCK_CYCLE, WRITE, QUEUE_CYCLE), state=(1_000, 10_000, 100_000, 1_000_000),
     ),
-    Scenario("nodes", "What do more nodes cost, and what do they bring?",
-        nodes=(1, 3, 5), work=(LOCK_CYCLE, WRITE, READ)),
-    Scenario("spread", "Does it matter which node one asks?",
-        work=(LOCK_CYCLE, WRITE, READ, QUEUE_CYCLE), spread=("leader", "all")),
-    Scenario("way", "What does the stream save?",
-        work=(LOCK_CYCLE, WRITE, READ, QUEUE_CYCLE), users=(1, 32, 512), way=("http", "stream")),
-    Scenario("value size", "What do larger values cost?",
-        work=(WRITE, READ), value_bytes=(100, 1_000, 16_000, 64_000)),
-    Scenario("state", "Does it become slower with what it holds already: locks, keys, messages?",
-        work=(LOCK_CYCLE, WRITE, QUEUE_CYCLE), state=(1_000, 10_000, 100_000, 1_000_000)),
-)  # fmt: skip
+}  # fmt: skip

@@ -16,9 +16,9 @@ from typing import Any
 
 from redis import Redis, RedisError
 
+from bench.formats import table
 from bench.nodes import MUFAKAT, Nodes
 from bench.program import run_program
-from bench.report import table
 from bench.systems import WRITE
 from bench.systems.mufakat import free_addresses, leader_first
 from bench.systems.programs import from_debian, running, wait_until

@@ -12,7 +12,8 @@ import gc
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from multiprocessing import get_context
 from pathlib import Path
 
 from mufakat_server.common.wire import pack, unpack
@@ -70,6 +71,12 @@ def measure(group: str, count: int) -> float:
         own += size if number >= WARM_UP else 0
     gc.collect()
     return (resident_bytes() - before - own) / count
+
+
+def in_new_processes(function: Callable[..., float], calls: Iterable[Iterable[object]]) -> list[float]:
+    """Runs each call in its own process. A used process would reuse freed memory, so items would seem smaller."""
+    with get_context("spawn").Pool(maxtasksperchild=1) as pool:
+        return pool.starmap(function, calls, chunksize=1)
 
 
 def main() -> int:

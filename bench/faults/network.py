@@ -20,9 +20,9 @@ from pathlib import Path
 
 from bench.faults.delayed_namespaces import SlowNetworks
 from bench.faults.namespaces import NoNamespaces
+from bench.formats import table
 from bench.nodes import Nodes
 from bench.program import run_program
-from bench.report import table
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import Mufakat
 from bench.users import Seen, connected, do_work

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import http
+from bench.scenarios import ETCD
 from bench.systems import KEYS, LOCK_CYCLE, READ, WRITE
 from bench.systems.programs import FIRST_PORT, from_wheels, running, wait_until
 from bench.users import Address, Refused, Work, do
@@ -42,7 +43,7 @@ def _leads(address: Address) -> bool:
 class Etcd:
     """Implements `System`."""
 
-    name = "etcd 3.5"
+    name = ETCD
     greet = None
     answer_length = staticmethod(http.answer_length)
 

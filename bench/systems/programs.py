@@ -18,7 +18,8 @@ from bench.users import Refused
 
 #: First port for the third-party servers.
 FIRST_PORT = 24_500
-READY_SECONDS_MAX = 60.0
+#: Three RabbitMQ nodes need the longest to start.
+READY_SECONDS_MAX = 120.0
 
 _ROOT = Path(__file__).resolve().parents[2]
 _WHEELS = _ROOT / "requirements" / "peers.txt"

@@ -23,7 +23,8 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
 from pamqp.frame import marshal
 from pamqp.header import ContentHeader, ProtocolHeader
 
-from bench.systems import QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT
+from bench.scenarios import RABBITMQ
+from bench.systems import QUEUE_BATCH, QUEUE_CYCLE
 from bench.systems.programs import FIRST_PORT, from_debian, running, wait_until
 from bench.users import Address, Refused, Work, do
 
@@ -100,10 +101,10 @@ def cycle(value: bytes, numbers: Iterator[int]) -> Work:
 class RabbitMQ:
     """Implements `System`."""
 
-    name = "RabbitMQ 3.10"
+    name = RABBITMQ
     greet = staticmethod(greet)
     answer_length = staticmethod(answer_length)
-    works = MappingProxyType({QUEUE_PUT: put, QUEUE_CYCLE: cycle, QUEUE_BATCH: batch})
+    works = MappingProxyType({QUEUE_CYCLE: cycle, QUEUE_BATCH: batch})
 
     @contextmanager
     def running(self, nodes: int) -> Iterator[Sequence[Address]]:

@@ -11,6 +11,7 @@ from hashlib import sha1
 from itertools import count
 from pathlib import Path
 
+from bench.scenarios import REDIS, REPLICATED_REDIS
 from bench.systems import KEYS, LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
 from bench.systems.programs import FIRST_PORT, from_debian, running, wait_until
 from bench.users import Address, Refused, Work, do
@@ -64,7 +65,7 @@ class Redis:
     answer_length = staticmethod(answer_length)
 
     def __init__(self, *, replicated: bool) -> None:
-        self.name = "Redis 7.0 with replicas" if replicated else "Redis 7.0 alone"
+        self.name = REPLICATED_REDIS if replicated else REDIS
         self.works = {WRITE: self._write, LOCK_CYCLE: self._lock_cycle, QUEUE_CYCLE: self._queue_cycle}
         if not replicated:
             # Replicas make no difference to a read.

@@ -1,0 +1,1 @@
+"""The sections of `make bench`. Each module has a function `measure` that adds its measurements to a `Section`."""
