@@ -119,7 +119,7 @@ async def test_consumer_logs_an_outage_once_and_the_recovery_once(has_message, m
 
     def logged() -> list[str]:
         """Returns only the subscription's log messages. A Celery connection of another test may still be logging."""
-        return [record.getMessage() for record in caplog.records if record.module == "_subscription"]
+        return [record.getMessage() for record in caplog.records if record.module == "subscription"]
 
     async with (
         scripted(queue_consume=lambda _: None if serves else NO_LEADER) as (client, node),
