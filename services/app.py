@@ -64,7 +64,7 @@ from mufakat_server.services.operations import prometheus
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.history import record_history
 from mufakat_server.services.operations.limits import watch_limits
-from mufakat_server.services.operations.request_metrics import Requests
+from mufakat_server.services.operations.request_metrics import RequestMetrics
 from mufakat_server.services.operations.status import is_alone
 from mufakat_server.services.protocols.http.listeners import client_runner, connection_quotas, listen, peer_runner
 from mufakat_server.services.protocols.http.routes import CONTEXT
@@ -216,7 +216,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     prometheus.watch_idempotency(context.metrics, nodes)
     watch_limits(context)
     watch_versions(context.metrics, nodes)
-    context.metrics.watch(Requests(context.metrics, OPERATIONS).scrape)
+    context.metrics.watch(RequestMetrics(context.metrics, OPERATIONS).scrape)
     listener = await _listen_to_peers(app, nodes, peers)
     for group, node in nodes.items():
         attach_versions(node, partial(peers.known_by, group))

@@ -20,7 +20,7 @@ from typing import Any
 from playwright.sync_api import Page, sync_playwright
 
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, up
 from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset
 
 FOLDER = Path(__file__).parent
@@ -77,7 +77,7 @@ PICTURES = {
 
 def main(names: list[str]) -> None:
     with tempfile.TemporaryDirectory() as home, cluster_in(Path(home)) as surroundings:
-        request = Request("separated", "local", free_port_offset("separated"))
+        request = UpOptions("separated", "local", free_port_offset("separated"))
         site = Cluster(surroundings, up(surroundings, request), request.port_offset)
         fill(site)
         with sync_playwright() as playwright:

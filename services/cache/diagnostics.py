@@ -106,7 +106,7 @@ async def slowlog(call: Call, body: SlowLogQuery) -> SlowLog:
 
     A token with prefixes sees only its own commands.
     """
-    log: SlowCommands | None = call.context.parts.get(SlowCommands)
+    log = call.context.parts.get(SlowCommands)
     entries = [] if log is None else log.visible_to(call.token)
     return SlowLog(
         node=call.context.node_id,

@@ -25,7 +25,7 @@ class KeyScan:
     def __init__(self, call: Call) -> None:
         self._call = call
         self._node = call.node()
-        self._coherence: Coherence = call.context.parts[Coherence]
+        self._coherence = call.context.parts[Coherence]
         #: No node serves the lines that had expired at this cluster time. Set when the listing meets such a line.
         self._time_ms = -inf
 

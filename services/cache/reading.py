@@ -65,7 +65,7 @@ def find(call: Call, asked: ReadBody) -> LocalLine | None:
     """Returns the line if the read is a local hit, otherwise None. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
     _check_lease_read(call, asked)
-    held: LocalLine | None = context.parts[Coherence].hit(asked.key)
+    held = context.parts[Coherence].hit(asked.key)
     if held is not None:
         context.metrics.served.cache_reads += 1
         context.metrics.cache_hit_total.add()

@@ -39,7 +39,7 @@ async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
     serve the written values locally. Pass the total `size` of its keys, values and tags if it may be large."""
     # This call raises if this node's cache data is damaged. In that case there is no `WriteBatcher` to look up.
     context, machine = call.context, call.node().machine
-    write_batcher: WriteBatcher = context.parts[WriteBatcher]
+    write_batcher = context.parts[WriteBatcher]
     if size > (limits := limits_of(context)).command_bytes:
         raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The write has {size} bytes") + ".")
     if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:

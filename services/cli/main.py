@@ -25,7 +25,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, k
 from mufakat_server.services.tools.launcher.commands.status import next_steps, status_json, status_text
 from mufakat_server.services.tools.launcher.commands.up_and_down import (
     LauncherContext,
-    Request,
+    UpOptions,
     check_processes_possible,
     down,
     up,
@@ -141,7 +141,7 @@ def up_command(
 ) -> None:
     """Start a cluster and wait until it is ready."""
     context = LauncherContext.from_environ(timeout_seconds)
-    backend = up(context, Request(topology, mode, port_offset))
+    backend = up(context, UpOptions(topology, mode, port_offset))
     view = cluster_view_of(backend, timeout_seconds=SLOW_PROBE_TIMEOUT_SECONDS)
     echo(f"{status_text(backend, view)}\n\n{next_steps(backend)}")
     if backend.mode == "local":

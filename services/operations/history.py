@@ -19,7 +19,7 @@ from mufakat_server.services.base.api.operation import Operations, get
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
 
-from .request_metrics import Requests
+from .request_metrics import RequestMetrics
 
 operations = Operations()
 
@@ -80,7 +80,7 @@ def watch_node(context: NodeContext, table: Table) -> None:
     metrics, watch = context.metrics, context.history.watch
     lag = metrics.event_loop_lag_seconds.labels()
     watch(("event_loop_lag_p50_ms", "event_loop_lag_p99_ms"), Durations(lambda: lag.counts))
-    requests = Requests(metrics, table)
+    requests = RequestMetrics(metrics, table)
     for group in context.nodes:
         watch((f"{group}.requests_per_s", f"{group}.refused_per_s"), Rates(partial(requests.totals, group)))
         watch((f"{group}.write_p50_ms", f"{group}.write_p99_ms"), Durations(partial(writes_of, metrics, group)))

@@ -173,7 +173,7 @@ def _move_aside(environment: Environment, directory: Path) -> Path:
 
 
 def _copies(context: NodeContext) -> asyncio.Semaphore:
-    copies: Copies = context.parts.setdefault(Copies, Copies())
+    copies = context.parts.setdefault(Copies, Copies())
     return copies.semaphore
 
 

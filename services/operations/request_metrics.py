@@ -21,7 +21,7 @@ EMPTY_COUNTS = [0] * (len(SECONDS_BOUNDS) + 1)
 RequestSeries = tuple[RequestKind, int, Histogram]
 
 
-class Requests:
+class RequestMetrics:
     def __init__(self, metrics: Metrics, table: Table) -> None:
         self._metrics = metrics
         self._by_http = metrics.http_request_seconds.children()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, up
 from tests.cluster.tools import NODES, STUB, Cluster, cluster_in, free_port_offset, running_cluster
 
 
@@ -17,13 +17,13 @@ def surroundings(tmp_path: Path) -> Iterator[LauncherContext]:
 
 
 @pytest.fixture
-def request_combined() -> Request:
+def request_combined() -> UpOptions:
     """A request for three local nodes on free ports."""
-    return Request("combined", "local", free_port_offset("combined"))
+    return UpOptions("combined", "local", free_port_offset("combined"))
 
 
 @pytest.fixture
-def stubs(surroundings: LauncherContext, request_combined: Request) -> LauncherContext:
+def stubs(surroundings: LauncherContext, request_combined: UpOptions) -> LauncherContext:
     """A cluster home directory with three running stub nodes."""
     up(surroundings, request_combined)
     return surroundings

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.tools.launcher.recovery.backups import take_backup
 from mufakat_server.services.tools.launcher.recovery.restoring import restore_cluster, restore_node
@@ -43,12 +43,12 @@ def test_lost_group_is_restored_from_its_backup(combined, tmp_path):
     with cluster_in(tmp_path / "other") as other:
         for file in files:
             restore_cluster(other.home, file, "combined")
-        up(other, Request("combined", "local", combined.port_offset))
+        up(other, UpOptions("combined", "local", combined.port_offset))
         _, kept = ask(combined.ports()[1], "/lock/status?key=a")
         _, anew = ask(combined.ports()[2], "/lock/acquire", {"key": "b", "client_id": "you"})
         assert clients.missing(combined.ports()[0]) == []
         down(other, wipe=False)
-        up(other, Request())
+        up(other, UpOptions())
         _, still = ask(combined.ports()[1], "/lock/status?key=a")
 
     assert kept["holders"][0]["token"] == before["token"] == still["holders"][0]["token"]
@@ -81,7 +81,7 @@ def test_disk_of_an_earlier_restore_of_the_same_backup_is_rejected(combined, tmp
     disk, old_disk = combined.data_dir("node3") / "queue", tmp_path / "old"
     down(surroundings, wipe=True)
     restore(combined, files)
-    up(surroundings, Request("combined", "local", combined.port_offset))
+    up(surroundings, UpOptions("combined", "local", combined.port_offset))
     assert ask(combined.port("node3"), "/queue/enq", {"value": 1})[1]["ok"]
     down(surroundings, wipe=False)
     shutil.move(disk, old_disk)

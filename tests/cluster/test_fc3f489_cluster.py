@@ -16,7 +16,7 @@ import pytest
 from mufakat_cli import connection as asking
 from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.errors import Conflict
 from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from mufakat_server.services.tools.launcher.processes import holder
@@ -101,14 +101,15 @@ def test_down_stops_the_old_cluster_and_up_resumes_it(surroundings, offset, caps
     note.write_text(json.dumps({"pid": os.getpid(), "started": "of another process"}))
     assert running(home) == []
 
-    after = up(replace(surroundings, environ={**surroundings.environ, "MUFAKAT_SNAPSHOT_ENTRIES": "700"}), Request())
+    environ = {**surroundings.environ, "MUFAKAT_SNAPSHOT_ENTRIES": "700"}
+    after = up(replace(surroundings, environ=environ), UpOptions())
 
     assert str(after.cluster.record) == f"combined, local mode, ports moved by {offset}"
     assert home.stored_secret() == SECRET
     assert (home.root / "combined" / "node1" / "data" / "lock" / "0000000000000001.wal").exists()
     assert {"MUFAKAT_SNAPSHOT_ENTRIES": "700"} == home.require_cluster().settings
     with pytest.raises(Conflict, match="MUFAKAT_SNAPSHOT_ENTRIES is 800"):
-        up(replace(surroundings, environ={"MUFAKAT_SNAPSHOT_ENTRIES": "800"}), Request())
+        up(replace(surroundings, environ={"MUFAKAT_SNAPSHOT_ENTRIES": "800"}), UpOptions())
 
 
 def test_old_cluster_can_be_upgraded_node_by_node(surroundings, offset):
@@ -129,7 +130,7 @@ def test_up_starts_all_nodes_of_the_old_cluster_after_a_reboot(surroundings, off
     assert states(surroundings)["node1"] == "dead"
     kill_nodes(surroundings, ["node2", "node3"])
 
-    up(surroundings, Request())
+    up(surroundings, UpOptions())
 
     assert states(surroundings) == dict.fromkeys(NODES, "running")
 

@@ -11,7 +11,7 @@ import redis
 
 import mufakat
 from mufakat_server.services.cache.databases import name_in
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
 from mufakat_server.services.tools.launcher.recovery.backups import take_backup
 from mufakat_server.services.tools.launcher.recovery.restoring import restore_cluster
 from mufakat_server.services.tools.launcher.redis_ports import redis_port
@@ -63,13 +63,13 @@ def test_the_largest_value_and_element_survive_a_catch_up_a_restart_and_a_backup
         assert replicas_agree(cluster.ports(), "cache")
 
         down(cluster.surroundings, wipe=False)
-        up(cluster.surroundings, Request())
+        up(cluster.surroundings, UpOptions())
         assert is_intact() and has_logged("node3", "snapshot loaded", version)
 
         take_backup(cluster.surroundings, "cache", tmp_path / "cache.backup")
         down(cluster.surroundings, wipe=True)
         restore_cluster(cluster.surroundings.home, tmp_path / "cache.backup", "combined")
-        up(cluster.surroundings, Request("combined", "local", cluster.port_offset))
+        up(cluster.surroundings, UpOptions("combined", "local", cluster.port_offset))
         assert is_intact()
 
 

@@ -14,7 +14,7 @@ from mufakat_server.services.server.process_file import probe_lock
 from mufakat_server.services.tools.launcher.access import call as ask_once
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, cluster_view_of
 from tests.cluster.tools import COMMAND, GROUPS, Cluster, ask, call, mufakat, reasons, wait_until
 
@@ -99,7 +99,7 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined)
 def test_added_node_is_managed_like_the_original_nodes(combined, capsys):
     """`member add` starts the node, `down` stops it and `up` restarts it. `up` does not wait for a removed node."""
     surroundings, home = combined.surroundings, combined.surroundings.home
-    request = Request("combined", "local", combined.port_offset)
+    request = UpOptions("combined", "local", combined.port_offset)
 
     told = mufakat(home, "member", "add", "node4")
     assert told.exit_code == 0, told.output

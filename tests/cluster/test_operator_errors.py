@@ -22,7 +22,7 @@ from mufakat_server.services.tools.launcher.commands.configuring import set_sett
 from mufakat_server.services.tools.launcher.commands.members import Target, add_member
 from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import status_text
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, UsageError, format_os_error
 from mufakat_server.services.tools.launcher.home import STARTING, UP, Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.inspection import waiting
@@ -50,7 +50,7 @@ CUT_OFF = """
 import os, sys
 from pathlib import Path
 from mufakat_server.services.tools.launcher.home import Home
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, up
 from mufakat_server.services.tools.launcher.backends.local import LocalBackend
 
 home, offset, after, number, stub = Path(sys.argv[1]), *map(int, sys.argv[2:5]), sys.argv[5]
@@ -66,13 +66,13 @@ LocalBackend.start = start
 environ = {"PATH": "/usr/bin:/bin"}
 command = (sys.executable, stub)
 surroundings = LauncherContext(Home(home), environ, detect=lambda: "test", serve_command=command)
-up(surroundings, Request("combined", "local", offset))
+up(surroundings, UpOptions("combined", "local", offset))
 """
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
-def cut_off(surroundings, request: Request, after: int, number: signal.Signals) -> None:
+def cut_off(surroundings, request: UpOptions, after: int, number: signal.Signals) -> None:
     """Runs an `up` that is ended by a signal when it has started `after` nodes."""
     arguments = (surroundings.home.root, request.port_offset, after, number.value, STUB[1])
     command = [sys.executable, "-c", CUT_OFF, *map(str, arguments)]
@@ -375,7 +375,7 @@ def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
     real = access.Access.headers.fget
     monkeypatch.setattr(access.Access, "headers", property(lambda self: asked.append(self.token) or real(self)))
     with cluster_in(tmp_path / "ours", serve_command=STUB, detect=stubs.detect) as ours:
-        cluster = up(ours, Request("combined", "local", free_port_offset("combined"))).cluster
+        cluster = up(ours, UpOptions("combined", "local", free_port_offset("combined"))).cluster
         record = replace(cluster.record, port_offset=request_combined.port_offset)
         theirs = stubs.home.require_cluster().id
         for settings in ({}, {"MUFAKAT_AUTH_TOKENS": "admin:abcdefgh1"}):
@@ -448,4 +448,4 @@ def test_nodes_with_empty_disks_do_not_bootstrap_an_existing_group(combined):
     _, answer = call(combined.port("node2"), "/readyz")
     assert answer["ok"] is False
     with pytest.raises(Conflict, match="Only some nodes are running"):
-        up(surroundings, Request())
+        up(surroundings, UpOptions())

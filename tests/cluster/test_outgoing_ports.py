@@ -16,7 +16,7 @@ from mufakat_server.services.protocols.http.listeners import listen_to
 from mufakat_server.services.tools.launcher import topology
 from mufakat_server.services.tools.launcher.backends.backend import check_ports
 from mufakat_server.services.tools.launcher.commands.members import Target, add_member
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
 from mufakat_server.services.tools.launcher.errors import Conflict
 from mufakat_server.services.tools.launcher.processes import is_port_free
 from mufakat_server.services.tools.launcher.topology import COMBINED, SEPARATED, choose_peer_port_offset
@@ -137,4 +137,4 @@ def test_nodes_with_moved_peer_ports_form_a_cluster_and_admit_a_node(
         up(context, request_combined)
         add_member(context, Target(), "node4", "")
         assert not any(is_port_free("127.0.0.1", first + offset + number) for number in range(4))
-        assert up(context, Request()).topology.peer_port_offset == offset
+        assert up(context, UpOptions()).topology.peer_port_offset == offset

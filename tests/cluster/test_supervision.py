@@ -18,7 +18,7 @@ from mufakat_server.services.tools.launcher.backends.docker_engine import Engine
 from mufakat_server.services.tools.launcher.commands import status
 from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import next_steps, status_json, status_text
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, choose_mode, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, choose_mode, down, up
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.tools.launcher.home import Record
 from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterView, cluster_view_of
@@ -51,7 +51,7 @@ def test_second_up_does_not_restart_killed_nodes(stubs, request_combined, capsys
     assert before == up(stubs, request_combined).processes()
     assert "is already up" in capsys.readouterr().out
     with pytest.raises(Conflict, match=r"combined, local mode.*you asked for separated.*mufakat down"):
-        up(stubs, Request("separated", "local"))
+        up(stubs, UpOptions("separated", "local"))
 
     kill_nodes(stubs, ["node2"])
     with pytest.raises(Conflict, match=r"Only some nodes are running.*node2 \(dead\).*mufakat start node2"):
@@ -171,7 +171,7 @@ def test_down_keeps_the_data_and_the_options_and_wipe_deletes_them(stubs, reques
     with pytest.raises(NoCluster, match="home"):
         down(stubs, wipe=False)
 
-    up(replace(stubs, detect=lambda: Engine("20.10", ("docker-compose",))), Request())
+    up(replace(stubs, detect=lambda: Engine("20.10", ("docker-compose",))), UpOptions())
     assert stubs.home.record() == Record("local", "combined", request_combined.port_offset)
     assert "Mode: local, as before." in capsys.readouterr().out
 

@@ -26,7 +26,7 @@ from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.backends.backend import Backend
 from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, up
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
@@ -180,7 +180,7 @@ def running_cluster(
 ) -> Iterator[Cluster]:
     """Runs a cluster in `folder` on free ports. See `cluster_in` for the arguments."""
     with cluster_in(folder, environ, **options) as surroundings:
-        request = Request(topology, "local", free_port_offset(topology))
+        request = UpOptions(topology, "local", free_port_offset(topology))
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.tools.launcher.backends.docker_engine import detect_engine
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from tests.cluster.tools import NODES, Cluster, free_port_offset
 
@@ -61,7 +61,7 @@ def built_image(tmp_path_factory: pytest.TempPathFactory, base_image: str) -> st
 def _running(folder: Path, image: str, topology: str) -> Iterator[Cluster]:
     environ = {**ENVIRON, "MUFAKAT_IMAGE": image}
     surroundings = LauncherContext(Home(folder), environ)
-    request = Request(topology, "docker", free_port_offset(topology))
+    request = UpOptions(topology, "docker", free_port_offset(topology))
     try:
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
     finally:

@@ -9,7 +9,7 @@ import yaml
 from mufakat_server.common.settings.variable_names import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.tools.launcher.backends.compose_files import port_variable
 from mufakat_server.services.tools.launcher.backends.docker_engine import COMPOSE_FOLDER, call_docker, detect_engine
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.topology import REDIS_PORT, TOPOLOGIES
 from tests.cluster.test_redis_ports import served
@@ -76,7 +76,7 @@ def test_only_the_container_with_the_busy_redis_port_turns_it_off(tmp_path, buil
 
     try:
         with socket.create_server(("127.0.0.1", first + 1)):
-            up(context, Request("combined", "docker", offset))
+            up(context, UpOptions("combined", "docker", offset))
 
         assert [f"127.0.0.1:{first}", None, f"127.0.0.1:{first + 2}"] == served(context)
         assert f"port {first + 1} was in use" in call(8002 + offset, "/status")[1]["redis_problem"]

@@ -9,7 +9,7 @@ from mufakat_server.services.tools.launcher.backends.docker_engine import call_d
 from mufakat_server.services.tools.launcher.commands.members import scale
 from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
-from mufakat_server.services.tools.launcher.commands.up_and_down import Request, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from tests.cluster.load import Clients
 from tests.cluster.session_replay import play
@@ -165,7 +165,7 @@ def test_down_keeps_the_volumes_and_down_with_wipe_removes_everything(shared_com
 
     down(surroundings, wipe=False)
     assert things_of_the_project().keys() == {"volume"}
-    up(surroundings, Request())
+    up(surroundings, UpOptions())
     status, answer = ask(port, "/lock/acquire", {**body, "client_id": "ben"})
     assert (status, answer["reason"]) == (200, "locked")
 

@@ -67,7 +67,7 @@ async def _describe(describe: Describe, session: Session, arguments: Arguments) 
     await session.call.context.wait_started(GROUP, session.call.deadline_ms)
 
     def view(*, is_current: bool) -> StagedChanges:
-        staged: StagedChanges = session.call.context.parts[Views].open(is_partial=not is_current)
+        staged = session.call.context.parts[Views].open(is_partial=not is_current)
         staged.call, staged.database = session.call, session.database
         return staged
 

@@ -26,7 +26,7 @@ class LocalReads:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        self._views: Views = context.parts[Views]
+        self._views = context.parts[Views]
         self._call = RedisCall(context, "")
         #: Lets only one long run proceed at a time.
         self._long_run = asyncio.Lock()

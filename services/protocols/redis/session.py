@@ -220,7 +220,7 @@ class Session:
 
     def submit_batch(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
         """Runs the commands in order and returns a future with their outcomes. See `Forwarder.submit`."""
-        forwarder: Forwarder = self.call.context.parts[Forwarder]
+        forwarder = self.call.context.parts[Forwarder]
         return forwarder.submit(self.request([*map(_WORDS, batch)])).answered
 
     async def _read(self, command: Command, arguments: Arguments, keys: Arguments) -> Any:
@@ -272,7 +272,7 @@ class Session:
 
     def log_slow(self, words: Arguments, seconds: float) -> None:
         context = self.call.context
-        slow: SlowCommands = context.parts[SlowCommands]
+        slow = context.parts[SlowCommands]
         shown = tuple(shortened(words, context.tokens, words_max=SLOW_WORDS_MAX, word_bytes_max=SLOW_WORD_BYTES_MAX))
         time_s, address = context.environment.wall_ms() // 1000, self.connection.usage.address
         name = self.redacted(self.name)

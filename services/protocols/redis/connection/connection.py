@@ -95,9 +95,9 @@ class RedisConnection(Answering):
         context = session.call.context
         self._parser = CommandParser(partial(command_limits, session))
         self._budget = context.parts[MemoryBudget]
-        self._channels: Channels = context.parts[Channels]
+        self._channels = context.parts[Channels]
         self._prepare_hits(session)
-        self._abandoned_commands: AbandonedCommandDetector = context.parts[AbandonedCommandDetector]
+        self._abandoned_commands = context.parts[AbandonedCommandDetector]
         self._update_fast_path(session)
 
     def connection_lost(self, exc: Exception | None) -> None:

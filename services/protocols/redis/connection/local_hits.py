@@ -74,14 +74,14 @@ class Hits(Flow):
 
     def _prepare_hits(self, session: Session) -> None:
         self._call, context = session.call, session.call.context
-        coherence: Coherence = context.parts[Coherence]
+        coherence = context.parts[Coherence]
         self._hit = coherence.hit
         self._view = context.parts[Views].cached_key
         self._hits = context.metrics.cache_hit_total.labels()
         self._served = context.metrics.served
-        self._counts: CommandCounts = context.parts[CommandCounts]
+        self._counts = context.parts[CommandCounts]
         self._get_buckets = self._counts.done("get").counts
-        self._slow: SlowCommands = context.parts[SlowCommands]
+        self._slow = context.parts[SlowCommands]
         self._monitors = session.monitors
 
     def _hit_reply(self, read: Read, protocol: int) -> bytes | None:

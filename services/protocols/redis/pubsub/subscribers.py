@@ -62,5 +62,4 @@ class Subscribers:
 def subscribers_of(context: NodeContext) -> Subscribers:
     if Subscribers not in context.parts:
         context.parts[Subscribers] = Subscribers(context.nodes[GROUP])
-    subscribers: Subscribers = context.parts[Subscribers]
-    return subscribers
+    return context.parts[Subscribers]

@@ -50,7 +50,7 @@ class Forwarder:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         node = self._node = context.nodes[GROUP]
-        self._receiver: Receiver = context.parts[Receiver]
+        self._receiver = context.parts[Receiver]
         self._optimistic = OptimisticWriter(context, self._queue)
         self._loop = asyncio.get_running_loop()
         self._numbers = count(1)

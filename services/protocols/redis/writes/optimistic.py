@@ -49,7 +49,7 @@ class OptimisticWriter:
     def __init__(self, context: NodeContext, requeue: Callable[[Pending], None]) -> None:
         self._context, self._requeue = context, requeue
         self._node = context.nodes[GROUP]
-        self._views: Views = context.parts[Views]
+        self._views = context.parts[Views]
         self._long_interpreter = self._views.new_interpreter()
         self._call = RedisCall(context, "")
         self._sender, self._number = context.new_waiter_id(), 0

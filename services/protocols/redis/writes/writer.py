@@ -65,7 +65,7 @@ class Writer:
         self._context = context
         self._node = context.nodes[GROUP]
         self._store: LineStore = self._node.machine.inner
-        self._views: Views = context.parts[Views]
+        self._views = context.parts[Views]
         self._long_interpreter = self._views.new_interpreter()
         self._reservations = Reservations(self._node)
         self._unapplied = Unapplied(self._store)

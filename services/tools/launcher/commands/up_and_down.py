@@ -30,7 +30,7 @@ from ..topology import TOPOLOGIES, choose_peer_port_offset
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class UpOptions:
     """The options of `up`. None selects the value of the last run."""
 
     #: For a new cluster, the default is the first of `TOPOLOGIES`.
@@ -143,15 +143,15 @@ def check_processes_possible() -> None:
         )
 
 
-def up(context: LauncherContext, request: Request) -> Backend:
+def up(context: LauncherContext, options: UpOptions) -> Backend:
     """Starts the cluster and waits until all nodes are ready."""
     home = context.home
     with home.exclusive():
         cluster = context.settled(home.cluster() or home.begin())
         if cluster.record is None or cluster.state == DOWN:
-            backend = _up_stopped(context, cluster, request)
+            backend = _up_stopped(context, cluster, options)
         else:
-            backend = _up_running(context, cluster, request)
+            backend = _up_running(context, cluster, options)
         backend = context.backend(replace(backend.cluster, state=UP))
     processes = backend.processes()
     nodes = [node for node in backend.topology.nodes if processes[node.id].is_running]
@@ -164,9 +164,9 @@ def up(context: LauncherContext, request: Request) -> Backend:
     return backend
 
 
-def _up_stopped(context: LauncherContext, cluster: Cluster, request: Request) -> Backend:
-    mode = choose_mode(context, request.mode, cluster.record.mode if cluster.record else None)
-    backend = _prepared(context, cluster, request, mode)
+def _up_stopped(context: LauncherContext, cluster: Cluster, options: UpOptions) -> Backend:
+    mode = choose_mode(context, options.mode, cluster.record.mode if cluster.record else None)
+    backend = _prepared(context, cluster, options, mode)
     _warn_of_other_data(context.home, cluster, backend)
     _warn_of_outgoing_range(backend)
     _tell_peer_ports(backend)
@@ -174,12 +174,12 @@ def _up_stopped(context: LauncherContext, cluster: Cluster, request: Request) ->
     return backend
 
 
-def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode: str) -> Backend:
+def _prepared(context: LauncherContext, cluster: Cluster, options: UpOptions, mode: str) -> Backend:
     """Returns a backend that is ready to start.
 
     If the image build fails for a new cluster and `--mode` was not given, falls back to local mode.
     """
-    record = request.record(cluster.record, mode, stored=context.home.stored_topology())
+    record = options.record(cluster.record, mode, stored=context.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING)
     backend = context.backend(wanted)
     for name in backend.end_leftovers():
@@ -189,10 +189,10 @@ def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode
     try:
         backend.prepare()
     except ImageNotBuilt as error:
-        if request.mode or cluster.record:
+        if options.mode or cluster.record:
             raise
         echo(f"{error}\nMode: falling back to local, because the image could not be built.")
-        return _prepared(context, cluster, replace(request, mode="local"), "local")
+        return _prepared(context, cluster, replace(options, mode="local"), "local")
     backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
     return backend
 
@@ -251,11 +251,11 @@ def _tell_peer_ports(backend: Backend) -> None:
         )
 
 
-def _up_running(context: LauncherContext, cluster: Cluster, request: Request) -> Backend:
+def _up_running(context: LauncherContext, cluster: Cluster, options: UpOptions) -> Backend:
     """Handles `up` for a cluster that is already up. Raises Conflict if the requested options differ."""
     record = cluster.record
     assert record is not None
-    wanted = request.record(record, request.mode or record.mode)
+    wanted = options.record(record, options.mode or record.mode)
     if wanted != record:
         raise Conflict(
             f"A cluster is already up: {record}; you asked for {wanted}. Stop it first with `mufakat down`."

@@ -108,7 +108,7 @@ def _options(session: Session, words: Arguments) -> tuple[set[bytes], list[bytes
 
 def _target(session: Session, client_id: int) -> Session:
     """Returns the client with this id. It must have the same token, because invalidations reveal key names."""
-    sessions: Sessions = session.call.context.parts[Sessions]
+    sessions = session.call.context.parts[Sessions]
     for each in sessions:
         if each.id == client_id and each.call.token == session.call.token:
             return each

@@ -78,7 +78,7 @@ def client(session: Session, arguments: Arguments) -> Any:
 
 def _visible(session: Session, *filters: Filter) -> list[Session]:
     """A killed connection stays in `Sessions` until its command has ended, but it no longer counts."""
-    sessions: Sessions = session.call.context.parts[Sessions]
+    sessions = session.call.context.parts[Sessions]
     found = [each for each in sessions if not each.is_ending and may_see(session.call.token, each.call.token)]
     return [each for each in found if all(matches(each) for matches in filters)]
 

@@ -86,7 +86,7 @@ def _is_admin(session: Session) -> bool:
 
 
 def _slow_log(session: Session) -> SlowCommands:
-    slow: SlowCommands = session.call.context.parts[SlowCommands]
+    slow = session.call.context.parts[SlowCommands]
     return slow
 
 

@@ -17,7 +17,7 @@ _SLOWLOG = {b"GET": -2, b"HELP": 2, b"LEN": 2, b"RESET": 2}
 @connection("slowlog", -2)
 def slowlog(session: Session, arguments: Arguments) -> Any:
     check_subcommand(arguments, _SLOWLOG)
-    slow: SlowCommands = session.call.context.parts[SlowCommands]
+    slow = session.call.context.parts[SlowCommands]
     subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return help_of("SLOWLOG", _SLOWLOG)

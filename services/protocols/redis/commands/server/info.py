@@ -43,7 +43,7 @@ def _store(session: Session) -> LineStore:
 
 
 def _statistics(session: Session) -> Statistics:
-    statistics: Statistics = session.call.context.parts[Statistics]
+    statistics = session.call.context.parts[Statistics]
     return statistics
 
 
@@ -67,7 +67,7 @@ def _server(session: Session) -> Fields:
 
 def _clients(session: Session) -> Fields:
     parts = session.call.context.parts
-    sessions: Sessions = parts[Sessions]
+    sessions = parts[Sessions]
     return {
         "connected_clients": len(sessions),
         "blocked_clients": len(parts[Waiters]),
