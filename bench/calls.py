@@ -26,6 +26,7 @@ from unittest.mock import patch
 from bench.checkout import HERE, code_path, programs, temporary_worktree
 from bench.systems import bullmq, redis
 from bench.systems.programs import Missing
+from mufakat_server.services.base.node import slow_commands
 from mufakat_server.services.base.replicated.envelope import Command, propose
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
@@ -228,6 +229,8 @@ def _redis_world() -> Iterator[tuple[World, RedisClient]]:
     with (
         # A script that has used much CPU time pauses, so the counts would depend on the host.
         patch("time.thread_time", lambda: 0.0),
+        # The slow log uses the real clock, so a busy host would add the calls that record an entry.
+        patch.object(slow_commands, "THRESHOLD_US", -1),
         mufakat_world(seed=1, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world,
     ):
         world.sleep(SETTLED_SECONDS)
