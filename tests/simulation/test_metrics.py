@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 
 import aiohttp
 import pytest
@@ -20,7 +21,6 @@ from mufakat_server.services.protocols.redis.resp.errors import CODES
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.simulation.world import World, mufakat_world
-from tests.docs.test_docs import REFERENCE
 
 #: Sample values by metric name and label values.
 Told = Mapping[tuple[str, ...], float]
@@ -129,8 +129,9 @@ def test_number_of_series_is_bounded() -> None:
                 counts.rejected(name.decode().lower(), refused(reason, "why"), 0)
         most = series(here.metrics)
 
-    assert usual < 2_000 and "under 2,000 series" in REFERENCE
-    assert most < 50_000 and "at most 50,000" in REFERENCE
+    page = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text("utf-8")
+    assert usual < 2_000 and "under 2,000 series" in page
+    assert most < 50_000 and "at most 50,000" in page
 
 
 def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:

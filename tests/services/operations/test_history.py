@@ -8,7 +8,7 @@ import aiohttp
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from mufakat_server.services.operations.request_metrics import EMPTY_COUNTS, Requests
+from mufakat_server.services.operations.request_metrics import EMPTY_COUNTS, RequestMetrics
 from mufakat_server.services.queue.local import history as queue_history
 from mufakat_server.services.simulation.world import World, mufakat_world
 
@@ -70,7 +70,7 @@ def test_history_has_recent_samples_and_a_gap_while_the_node_was_frozen():
 def test_http_and_stream_requests_are_counted_per_group():
     """Requests of disconnected clients and event streams, which have no bounded duration, are not counted."""
     metrics = Metrics()
-    requests = Requests(metrics, OPERATIONS)
+    requests = RequestMetrics(metrics, OPERATIONS)
     for route, method, status in (
         ("/lock/acquire", "POST", "200"), ("/lock/acquire", "POST", "503"), ("/lock/acquire", "POST", "499"),
         ("/lock/status", "GET", "200"), ("/queue/enq", "POST", "429"), ("/cache/watch", "GET", "200"),
