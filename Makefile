@@ -57,6 +57,14 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
+# make ignores a misspelled variable, and rejects an unknown target only after it has run the others. Both
+# `make kill-leader cache` and `make kill-leader group=cache` would kill the leader of the default group.
+ON_COMMAND_LINE = $(if $(filter command line,$(origin $(1))),$(1))
+LOWER_CASE := $(strip $(foreach name,group mode n node port_offset timeout topology,$(call ON_COMMAND_LINE,$(name))))
+$(if $(LOWER_CASE),$(error Write the variable `$(firstword $(LOWER_CASE))` in upper case))
+BARE_GROUP := $(firstword $(filter lock queue cache,$(if $(filter kill-leader scale,$(MAKECMDGOALS)),$(MAKECMDGOALS))))
+$(if $(BARE_GROUP),$(error Write GROUP=$(BARE_GROUP) instead of `$(BARE_GROUP)`))
+
 # These targets run `mufakat`, which then gives its advice as make commands.
 up down status logs kill-leader scale monitoring: export _MUFAKAT_CALLER := make
 
@@ -87,7 +95,7 @@ dev: $(DEV)  ## run one node with all services on port 8001, and reload when a f
 		MUFAKAT_REDIS_PORT=6380 MUFAKAT_DATA_DIR=$${MUFAKAT_HOME:-.mufakat}/dev $(BIN)/adev runserver --root . --port 8001 \
 		--app-factory create_app services/app.py
 
-test: $(DEV)  ## run the main tests (about six minutes on two processors)
+test: $(DEV)  ## run the main tests (up to ten minutes on two processors)
 	@$(PYTEST) -m "not long and not nightly and not docker"
 
 test-long: $(DEV)  ## run the slower tests that .ci/run adds to the main tests

@@ -122,3 +122,20 @@ def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
 
     unresolved = re.findall(r'Import "((?:mufakat|\.)\S*)" could not be resolved', printed)
     assert unresolved == ["mufakat_server.raft.missing"]
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("kill-leader cache", "Write GROUP=cache"),
+        ("kill-leader group=cache", "`group` in upper case"),
+        ("scale GROUP=cache n=5", "`n` in upper case"),
+    ],
+)
+def test_a_mistyped_make_command_does_nothing(words, advice):
+    """Otherwise make would use the defaults, and kill the leader of another group."""
+    ended = subprocess.run(["make", "--dry-run", *words.split()], cwd=ROOT, capture_output=True, text=True)
+
+    assert ended.returncode == 2
+    assert advice in ended.stderr
+    assert "mufakat" not in ended.stdout.replace(str(ROOT), "")
