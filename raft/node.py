@@ -30,7 +30,7 @@ from .group_identity import ANY_LIFE, UNKNOWN_LIFE
 from .membership import Membership, hand_over
 from .message_limits import COMMAND_BYTES_MAX, check_limits
 from .peer_messages import Beacon, PeerMessage, Transport
-from .posts import Posts
+from .post_replies import Posts
 from .pulse import Pulse
 from .queries import Queries
 from .reporting.election_history import ElectionRecords

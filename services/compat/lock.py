@@ -15,7 +15,7 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters
-from mufakat_server.services.lock.replicated.graph import Search
+from mufakat_server.services.lock.replicated.deadlock_detection import Search
 from mufakat_server.services.lock.replicated.machine import LockMachine, cancelled, with_later_fields
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter

@@ -36,8 +36,8 @@ from .answers import (
     Valid,
     in_seconds,
 )
-from .local.deadlocks import Deadlocks, visible_steps
 from .local.history import LockHistory
+from .local.recent_deadlocks import Deadlocks, visible_steps
 from .local.waiting import LockWaits
 from .replicated.commands import Acquire, Release, Renew
 

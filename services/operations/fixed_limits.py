@@ -18,7 +18,7 @@ from mufakat_server.services.cache.replicated.tables import (
     scripts,
     sender_results,
 )
-from mufakat_server.services.lock.local.deadlocks import REMEMBERED_MAX
+from mufakat_server.services.lock.local.recent_deadlocks import REMEMBERED_MAX
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
 from mufakat_server.services.queue.local import consuming, waiting

@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from sys import maxsize
 
-from .graph import Search, path_to
+from .deadlock_detection import Search, path_to
 from .records import Hold, Lock, Waiter
 from .tables import LockTables
 

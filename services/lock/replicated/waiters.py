@@ -13,7 +13,7 @@ from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
 from .commands import Acquire, AcquireMany
-from .graph import (
+from .deadlock_detection import (
     CYCLE_SHOWN_MAX,
     DEADLOCK_TOPIC,
     STEPS_MAX,

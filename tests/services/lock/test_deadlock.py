@@ -3,7 +3,7 @@ deadlock."""
 
 import pytest
 
-from mufakat_server.services.lock.replicated import graph, wait_lists
+from mufakat_server.services.lock.replicated import deadlock_detection, wait_lists
 from mufakat_server.services.lock.replicated.waiters import STEPS_PER_WORK
 from tests.helpers import count_instructions
 from tests.services.lock.driver import Driver
@@ -34,7 +34,7 @@ def test_long_cycle_is_truncated_and_reports_its_length(chain):
 
 def test_request_is_rejected_if_the_search_would_take_too_long(chain, monkeypatch):
     """Accepting the request could create an undetected deadlock."""
-    monkeypatch.setattr(graph, "STEPS_MAX", 10)
+    monkeypatch.setattr(deadlock_detection, "STEPS_MAX", 10)
 
     answer = chain.acquire("o40", key="1", wait_ms=1_000)
 
@@ -44,7 +44,7 @@ def test_request_is_rejected_if_the_search_would_take_too_long(chain, monkeypatc
 
 def test_long_wait_list_is_scanned_once_per_request(driver, line, monkeypatch):
     """The full search must be linear, although 1,000 waiters have a million edges. Its cost counts as work."""
-    monkeypatch.setattr(graph, "LOOKED_BACK_MAX", 0)
+    monkeypatch.setattr(deadlock_detection, "LOOKED_BACK_MAX", 0)
     driver.wait("behind the last", key="own-last")
 
     driver.wait("last")

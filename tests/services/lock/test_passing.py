@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
-from mufakat_server.services.lock.replicated import graph
+from mufakat_server.services.lock.replicated import deadlock_detection
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from tests.services.lock.driver import LockLog, copied, everything
@@ -58,7 +58,7 @@ def test_deadlock_shows_the_cycle_of_holders_and_changes_no_wait_list(driver):
 
 
 def test_request_that_would_move_too_many_waiters_is_rejected(driver, monkeypatch):
-    monkeypatch.setattr(graph, "STEPS_MAX", 100)
+    monkeypatch.setattr(deadlock_detection, "STEPS_MAX", 100)
     driver.acquire("ann", key="a")
     driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
     for number in range(100):

@@ -98,7 +98,7 @@ BUGS = (
     ),
     Bug(
         "cycle_over_a_place_in_line_is_not_seen",
-        "services.lock.replicated.graph:Search._blockers",
+        "services.lock.replicated.deadlock_detection:Search._blockers",
         "for ahead in (lock.queue or {}).values():",
         "for ahead in ():",
         group="lock",

@@ -10,7 +10,7 @@ from typing import Any
 from mufakat_server.common.settings.tokens import Prefixes
 from mufakat_server.raft.node import RaftNode
 
-from ..replicated.graph import DEADLOCK_TOPIC, Deadlock
+from ..replicated.deadlock_detection import DEADLOCK_TOPIC, Deadlock
 
 REMEMBERED_MAX = 100
 
