@@ -10,7 +10,6 @@ The rest of each page is maintained by hand.
 import re
 import sys
 import textwrap
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -195,23 +194,39 @@ class Bound(NamedTuple):
 
 
 def of_requests() -> Iterator[str]:
-    """Yields the table of request field limits, one row per range. Ranges that vary by operation name the
-    operations."""
+    """Yields the table of request field limits, one row per range. A range names its operations if another
+    operation has a field of the same name without that range."""
     found: dict[Bound, list[str]] = {}
     for operation in OPERATIONS:
         for bound in dict.fromkeys(_bounds("", type_info(operation.body))):
             found.setdefault(bound, []).append(operation.name)
-    count = Counter((bound.field, bound.of) for bound in found)
+    fields_of = {operation.name: set(_field_names(type_info(operation.body))) for operation in OPERATIONS}
     rows: dict[str, list[str]] = {}
     for bound, names in sorted(found.items()):
         most = _shown(bound.most, _SPANS) if bound.of == "seconds" else next(_sized(bound.field, bound.most))
         of = "" if bound.of in ("number", "seconds") else f" {bound.of}"
-        where = f" of {', '.join(f'`{name}`' for name in names)}" if count[bound.field, bound.of] > 1 else ""
+        is_ambiguous = any(bound.field in fields for name, fields in fields_of.items() if name not in names)
+        where = f" of {_listed(names)}" if is_ambiguous else ""
         rows.setdefault(f"{bound.least}–{most}{of}", []).append(f"`{bound.field}`{where}")
     yield "| field | range |"
     yield "|---|---|"
     for row, fields in rows.items():
         yield f"| {'; '.join(fields)} | {row} |"
+
+
+def _field_names(shown: Type) -> Iterator[str]:
+    """Yields the field names of a type and of all nested types."""
+    if isinstance(shown, Metadata):
+        yield from _field_names(shown.type)
+    elif isinstance(shown, UnionType):
+        for one in shown.types:
+            yield from _field_names(one)
+    elif isinstance(shown, ListType):
+        yield from _field_names(shown.item_type)
+    elif isinstance(shown, StructType):
+        for each in shown.fields:
+            yield each.encode_name
+            yield from _field_names(each.type)
 
 
 def _bounds(field: str, shown: Type) -> Iterator[Bound]:

@@ -131,7 +131,7 @@ class Settings:
     heartbeat_ms: int = _setting(50, "Interval between the leader's heartbeats.", bounds=(5, 10_000))
     election_timeout_min_ms: int = _setting(
         400,
-        "Minimum time without a heartbeat before an election, if this or the maximum is set.",
+        "Minimum time without a heartbeat before an election. If you set neither this nor the maximum, it is 600.",
         bounds=(20, 60_000),
     )
     election_timeout_max_ms: int = _setting(
@@ -139,21 +139,28 @@ class Settings:
     )
     election_timeout_limit_ms: int = _setting(
         5_000,
-        "If neither is set, that time is 600 to 800 ms, and grows up to this value on a busy host.",
+        "On a busy host, the election timeout grows up to this value. If you set the minimum or the maximum, the "
+        "default is 0: no growth.",
         bounds=(0, 120_000),
     )
     request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
     leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
     request_timeout_limit_ms: int = _setting(
         30_000,
-        "For Redis commands and requests with a deadline, both times grow up to this value while the log makes "
-        "progress. 0 (fixed) if either is set.",
+        "While the log makes progress, Redis commands and requests with a deadline may wait this long. If you set "
+        "request_timeout_ms or leader_wait_ms, the default is 0: no longer wait.",
         bounds=(0, 600_000),
     )
     body_bytes_max: int = _setting(
-        1_310_720, "Maximum size of a request body, except for SQS sends.", bounds=(1_024, 4 << 20)
+        1_310_720,
+        "Maximum size of a request body. SQS sends and cache writes have their own limits.",
+        bounds=(1_024, 4 << 20),
     )
-    value_bytes_max: int = _setting(1_048_576, "Maximum size of a value or payload, as JSON.", bounds=(1, 4 << 20))
+    value_bytes_max: int = _setting(
+        1_048_576,
+        "Maximum size of a message payload, as JSON. Cache values have their own limit.",
+        bounds=(1, 4 << 20),
+    )
     connections_max: int = _setting(
         10_000,
         "Maximum number of client connections, reduced if the limit of open files is lower. Further connections are "

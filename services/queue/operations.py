@@ -302,7 +302,7 @@ async def _tracked(call: Call, command: Any) -> dict[str, Any]:
 
 @queue.answers("queue.cancel", post("/queue/cancel"), refuses=_WRITE, example={"msg_ids": ["17"]})
 async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
-    """Cancel messages that are ready or delayed.
+    """Cancel messages that are ready, delayed or in flight.
 
     A message in flight stays with its consumer, but is not redelivered.
     """
