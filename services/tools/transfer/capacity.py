@@ -9,8 +9,9 @@ from mufakat_server.services.cache.replicated.eviction_policies import CATEGORIE
 #: Proposed limits leave room for this much growth, and are multiples of these steps.
 GROWTH_FACTOR = 1.25
 LINES_STEP, BYTES_STEP = 100_000, 64 << 20
-#: A node needs twice `bytes_max`, because it holds a second copy while it installs a snapshot, plus this much.
-NODE_BASE_BYTES = 300 << 20
+#: A node needs this multiple of `bytes_max`, plus the base. Its data takes up to 1.5 times the counted size, and it
+#: holds a second copy while it installs a snapshot (docs/sizing.md).
+NODE_FACTOR, NODE_BASE_BYTES = 3, 300 << 20
 
 _ALL = (True,) * len(CATEGORIES)
 
@@ -25,7 +26,7 @@ class Capacity:
 
     @property
     def node_bytes(self) -> int:
-        return 2 * self.bytes_max + NODE_BASE_BYTES
+        return NODE_FACTOR * self.bytes_max + NODE_BASE_BYTES
 
     def holds(self, usage: Usage) -> bool:
         """Returns True if the cache would neither reject nor evict any of this data."""
