@@ -21,7 +21,7 @@ from tempfile import TemporaryDirectory
 from tests.cluster.tools import free_node_port, is_ready, wait_until
 
 HERE = Path(__file__).parent
-ROOT = HERE.parents[2]
+ROOT = HERE.parents[4]
 TOKEN = "a-token-of-an-operator"
 #: Startup timeout. It is generous because tests may run at low priority on a busy host.
 READY_SECONDS_MAX = 120
