@@ -1,4 +1,4 @@
-"""Tests services/tools/launcher/logs/view.py and log_tail.py, which merge and format the logs of several nodes."""
+"""Tests services/tools/launcher/logs/view.py and tail.py, which merge and format the logs of several nodes."""
 
 import io
 import json

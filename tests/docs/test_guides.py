@@ -24,7 +24,7 @@ def test_the_indonesian_quickstart_has_the_same_examples():
 
 
 def test_the_installation_page_names_the_folder_and_the_extras_of_the_library():
-    """tests/test_installed.py runs these kinds of installation."""
+    """tests/packaging/test_installed.py runs these kinds of installation."""
     commands = "".join(code_blocks("installation.md", "sh"))
     (folder,) = {*re.findall(r"(?:subdirectory=|\./)([\w/]+)", commands)}
     project = tomllib.loads((ROOT / folder / "pyproject.toml").read_text("utf-8"))["project"]
