@@ -25,7 +25,7 @@ jobs:
       # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs .ci/run
 
-  # The Docker tests do not fit into the 15 minutes of .ci/run, so they run next to it.
+  # The Docker tests would make .ci/run too slow, so they run next to it.
   docker:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
