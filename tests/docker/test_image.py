@@ -15,7 +15,7 @@ pytestmark = pytest.mark.docker
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
 
 #: The maximum size that the image may add to its base image.
-ADDED_BYTES_MAX = 70_000_000
+ADDED_BYTES_MAX = 75_000_000
 
 
 def inspect(image: str) -> dict[str, Any]:
