@@ -37,6 +37,7 @@ def run_sections(sections: Mapping[str, Callable[[Section], None]], effort: Effo
         try:
             measure(section)
         except Exception:
+            # A run takes about 25 minutes, so one failure must not lose the other sections. It sets the exit status.
             traceback.print_exc()
             repeat.append(name)
             continue

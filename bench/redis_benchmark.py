@@ -6,8 +6,8 @@
 Both systems acknowledge a write only after fsync: Redis on one server (`appendfsync always`), Mufakat on a majority
 of three nodes. All processes run on this host.
 
-A third column has a Redis with two replicas, whose clients send `WAIT 1` with each write. Its load comes from
-`bench.systems.redis_load`. To show that generator's limit, one row uses it without `WAIT` for the first two columns.
+The third column measures Redis with two replicas. Its clients send `WAIT 1` with each write, so its load comes from
+`bench.systems.redis_load`. One row uses that generator for all servers, to show how it affects the rates.
 """
 
 import argparse

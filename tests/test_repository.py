@@ -18,6 +18,10 @@ PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]
 #: The help text of each make target.
 HELP = dict(re.findall(r"^([a-z-]+):.*?## (.+)$", MAKEFILE, re.MULTILINE))
 
+needs_clone = pytest.mark.skipif(
+    shutil.which("git") is None or not (ROOT / ".git").exists(), reason="the test reads the list of files from git"
+)
+
 
 def test_every_target_has_help_and_is_phony():
     """make skips a target that is not phony if a file with that name exists."""
@@ -93,10 +97,9 @@ PATH_CHARACTERS_MAX = 120
 PORTABLE_ENDS = r"i/(lf|none|-text) .* attr/text=auto eol=lf"
 
 
+@needs_clone
 def test_a_checkout_on_windows_has_the_same_files():
     """A script with CRLF line endings fails in a container, and a name that Windows rejects breaks the clone."""
-    if shutil.which("git") is None or not (ROOT / ".git").exists():
-        pytest.skip("this is no clone")
     listed = subprocess.check_output(["git", "ls-files", "--eol"], cwd=ROOT, text=True).splitlines()
     ends, names = zip(*(line.split("\t") for line in listed), strict=True)
     forbidden = re.compile(r'[<>:"|?*\\]|[. ](/|$)|(^|/)(con|prn|aux|nul|com\d|lpt\d)(\.|/|$)', re.IGNORECASE)
@@ -109,10 +112,9 @@ def test_a_checkout_on_windows_has_the_same_files():
 
 
 @pytest.mark.long
+@needs_clone
 def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
     """Only files that git knows are copied, and pyright does not see the installed packages."""
-    if shutil.which("git") is None or not (ROOT / ".git").exists():
-        pytest.skip("this is no clone")
     subprocess.run(["git", "checkout-index", "--all", f"--prefix={tmp_path}/"], cwd=ROOT, check=True)
     (tmp_path / "probe.py").write_text("import mufakat_server.raft.missing\n")
     files = ("services/app.py", "services/cli/main.py", "raft/node.py", "probe.py")

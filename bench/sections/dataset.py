@@ -129,7 +129,7 @@ def _seconds_until_ready(nodes: Nodes, began: float) -> float:
 
 
 def _wait_idle(nodes: Nodes) -> None:
-    """Waits until no node writes a snapshot. Raises TimeoutError."""
+    """Waits until no node writes a snapshot, by sampling their CPU time for one second each. Raises TimeoutError."""
     for _ in range(_STEP_SECONDS_MAX):
         before = seconds_used(_process_ids(nodes))
         time.sleep(1)

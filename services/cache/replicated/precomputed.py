@@ -1,7 +1,7 @@
 """Lets the leader skip the splices of its own writes, because it has already run them to compute the replies.
 
 The result of an edit depends only on its kind, its splices and its immutable base. A precomputed result is used only
-if all three match. So it does not matter who wrote the entry, or what has happened to the keys in the meantime.
+if all three match. The result is therefore valid for an entry of any node, even after other writes to the keys.
 """
 
 from msgspec import Struct
