@@ -3,12 +3,12 @@
 A node stops when it meets an entry that it does not understand. To let two releases run in one cluster, a new
 feature is used only after all members of the group support it. The rules are:
 
-- `KNOWN` increases by one with each release that adds a command or a field.
+- `KNOWN` increases by one with each landing on the main branch that adds a command, a field or a rule.
 - A new command class declares its version in `SINCE`. A new field goes last in its class, with its version in
   `FIELDS_SINCE` and its default in `ADDED`. While the field has its default, it is not encoded, so older nodes can
   still read the command.
 - The effect of a command never changes. Different behaviour needs a new command.
-- After a version has been released, it gets no more features. The next change gets the next number.
+- A version is frozen once it has landed, because users install from git. The next change gets the next number.
 - All commands are proposed through `services.base.replicated.envelope`, which checks their versions.
 """
 
@@ -49,7 +49,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`; `group` and `dedup_id` of
 #:         `Schedule`; the rules `AGES_SINCE`, `HASHED_IDS_SINCE`, `SCOPE_SINCE` and `LIMITED_REDRIVE_SINCE`
 #:         all groups: the archive of idempotency keys (`ARCHIVE_SINCE`); `SPLIT_RECORDS_SINCE`
-KNOWN = 9
+KNOWN = 10
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8
