@@ -186,6 +186,7 @@ def incr(staged: StagedChanges, arguments: Arguments) -> Any:
     if number is None:
         raise not_an_integer()
     staged.edit(arguments[1], checked_sum(number, by))
+    staged.intent.counters[staged.name(arguments[1])] = None
     return number + by
 
 
@@ -194,4 +195,5 @@ def incrbyfloat(staged: StagedChanges, arguments: Arguments) -> Any:
     value = staged.get(arguments[1])
     total = sum_text(decimal(b"0" if value is None else value), decimal(arguments[2]))
     staged.edit(arguments[1], total)
+    staged.intent.counters[staged.name(arguments[1])] = None
     return total

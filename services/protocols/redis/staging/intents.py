@@ -1,6 +1,7 @@
 """Recognizes locks, producers and workers by what a Redis command does, because clients do not declare them.
 
-The result matters only in a full cache (`services.cache.replicated.admission`).
+The result matters only in a full cache (`services.cache.replicated.admission`), and for a late reply
+(`services.protocols.redis.writes.lock_grants`).
 """
 
 from collections.abc import Iterable
@@ -29,6 +30,8 @@ class Intent(Struct):
     counts: dict[str, int] = {}
     #: The keys for which `EXISTS` or `NX` found that they are missing.
     missing: dict[str, None] = {}
+    #: The keys that `INCR` or a similar command has changed.
+    counters: dict[str, None] = {}
     has_collections: bool = False
     #: These override the number of elements. A stream, for example, also stores its consumers as elements.
     drains: bool = False

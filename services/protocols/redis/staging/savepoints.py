@@ -53,6 +53,11 @@ class Savepoints:
             self._close(1)
         return self._undo_log[0].keys()
 
+    def changed_since(self, mark: Mark) -> list[str]:
+        """Returns the keys that were changed since an open savepoint."""
+        self._close(mark[0] + 1)
+        return [*self._undo_log[-1]]
+
     def take_own_changes(self) -> dict[str, StagedChange | None]:
         """Returns the keys that a command has changed since the last savepoint, each with its previous change."""
         changed = self._undo_log[-1].copy() if self.expired_fields else self._undo_log[-1]

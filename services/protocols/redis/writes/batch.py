@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
-from itertools import islice
 from typing import Any
 
 from msgspec import Struct
@@ -20,7 +19,8 @@ from ..staging.changes import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChange
 from ..staging.long_runs import Abandoned, NeedsLongRun
 from ..staging.types import NotUpgraded, RowNotRead, TooMuchWork
 from ..table import COMMANDS, Arguments, Command, find
-from .messages import CommandRequest, Expiring, Reply
+from .lock_grants import EXAMINED_MAX, LOCK_COMMANDS, STATUSES, LockCommand, grants_of
+from .messages import CommandRequest, Reply
 
 #: Maximum number of commands in a batch. Their work is limited by `SLICE_STEPS`.
 COMMANDS_MAX = 500
@@ -74,6 +74,8 @@ class Batch:
         self.missing: list[tuple[str, int]] = []
         self._is_full = False
         self._clients: dict[tuple[Any, ...], RedisCall] = {}
+        #: The lock commands of the current transaction.
+        self._lock_commands: list[LockCommand] = []
 
     def versions(self) -> Iterator[tuple[str, int]]:
         return (item for versions in self._versions for item in versions.items() if item[1] != CHANGED)
@@ -130,11 +132,11 @@ class Batch:
         self._versions.append(staged.versions)
         if request.watched and (changed or staged.messages):
             self.missing += [(name, request.watched_index) for name, found in request.watched.items() if not found]
-        # A command that changes more keys than this is no lock command.
-        for name in islice(changed, COMMANDS_MAX):
-            change = staged.changes[name]
-            if change.ttl_ms is not None and change.ttl_ms > 0 and name in staged.versions:
-                reply.expiring.append(Expiring(position, name, int(change.ttl_ms), change.is_pinned))
+        if request.is_transaction and changed:
+            for command in self._lock_commands:
+                reply.expiring += grants_of(staged, command, position, request.watched or ())
+        elif changed and (words := request.commands[position])[0].upper() in LOCK_COMMANDS:
+            reply.expiring += grants_of(staged, LockCommand(words, changed, outcomes[0]), position)
 
     def _run(self, job: Job, position: int) -> list[bytes | int]:
         request, staged = job.request, self.staged
@@ -161,6 +163,7 @@ class Batch:
     def _run_transaction(self, request: CommandRequest) -> list[bytes | int]:
         """A failed command changes nothing, and the others still run."""
         staged, store = self.staged, self.staged.context.nodes[GROUP].machine.inner
+        lock_commands = self._lock_commands = []
         for name, version in (request.watched or {}).items():
             if staged.version(name) != version:
                 return [encode(NO_ARRAY, request.protocol)]
@@ -169,6 +172,7 @@ class Batch:
                 return []
         outcomes: list[bytes | int] = []
         encoded = [b"*%d\r\n" % len(request.commands)]
+        size, has_data = len(encoded[0]), False
         for words in request.commands:
             staged.spend(COMMAND_STEPS)
             command, mark = find(words), staged.mark(1)
@@ -182,12 +186,23 @@ class Batch:
                 staged.undo(mark)
                 reply = error
             if is_for_origin(command):
-                outcomes += self._outcome(encoded), encode(reply, request.protocol)
-                encoded = []
+                own = encode(reply, request.protocol)
+                outcomes += self._outcome(encoded), own
+                encoded, size = [], size + len(own)
                 continue
+            start, first = size, len(encoded)
             for piece in encode_in_pieces(reply, request.protocol):
                 staged.spend(len(piece) // BYTES_PER_STEP)
                 encoded.append(piece)
+                size += len(piece)
+            has_data |= encoded[first] not in STATUSES
+            if words[0].upper() in LOCK_COMMANDS and len(lock_commands) < EXAMINED_MAX:
+                lock_commands.append(LockCommand(words, staged.changed_since(mark), encoded[first], start, size))
+        if request.watched and not has_data:
+            # A client that has watched its lock may take any array as success, so the whole reply must be corrected.
+            for position, each in enumerate(lock_commands):
+                if not request.watched.keys().isdisjoint(each.changed):
+                    lock_commands[position] = each._replace(start=0, stop=0)
         return [*outcomes, self._outcome(encoded)]
 
     def _outcome(self, encoded: Iterable[bytes]) -> bytes | int:

@@ -1,9 +1,13 @@
-"""Corrects the reply to a command whose key expired before the node could reply.
+"""Corrects a reply that grants or extends a lock (see `lock_grants`), if the lock has expired in the meantime.
 
 A partitioned or paused node learns late that its write was applied. By then a lock from `SET key token NX PX` may
 have expired, and another client may hold it. A reply of `OK` would make both clients act as the holder.
+
+The correction is the command's own reply for a failure where it has one. An error would make client libraries
+raise an exception, and discard the other results of the pipeline or transaction.
 """
 
+from collections.abc import Iterable
 from typing import Any
 
 from mufakat_server.raft.errors import RaftError
@@ -11,13 +15,14 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
-from ..resp.replies import OK, RedisError
+from ..resp.replies import OK, Encoded, RedisError, encode
 from .messages import Expiring
 
 #: A reply is late if it takes at least this long. Shorter delays are normal, even if they exceed the time to live.
 LATE_MS = 250
 
 _EXPIRED = RedisError("ERR the command was executed, but its key expired before this reply")
+_OK, _ONE = b"+OK\r\n", b":1\r\n"
 
 
 async def catch_up(node: RaftNode) -> bool:
@@ -29,14 +34,50 @@ async def catch_up(node: RaftNode) -> bool:
     return True
 
 
-def correct(node: RaftNode, replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool) -> Any:
-    """Returns the reply to the command that has written `each`. `waited_ms` is the local time since it was sent."""
+def is_lost(node: RaftNode, replied: Replied, each: Expiring, waited_ms: int, is_current: bool) -> bool:
+    """Returns True if the reply must not report success. `waited_ms` is the local time since the request was sent."""
     if each.ttl_ms > (node.cluster_time_ms() - replied.time_ms if is_current else waited_ms):
-        return outcome
-    line, is_late = node.machine.inner.line(each.name), waited_ms >= LATE_MS
+        return False
+    line = node.machine.inner.line(each.name)
     is_replaced = not is_current or (line is not None and line.version > replied.index)
-    if outcome is OK and each.is_pinned and (is_replaced or is_late):
-        # This server pins keys that are written like locks (`SET NX PX`). Nil makes lock libraries retry.
+    if waited_ms >= LATE_MS:
+        return each.is_lock or is_replaced
+    return each.is_lock and is_replaced
+
+
+def correct(outcomes: list[Any], lost: Iterable[Expiring], protocol: int, *, is_late: bool) -> None:
+    """Replaces the replies of the lost locks in `outcomes`, a result of `outcomes_of`."""
+    replies = {(each.position, each.start): each for each in sorted(lost, key=lambda each: each.is_lock)}
+    # A replacement moves the later replies of a transaction, so the last one is replaced first.
+    for (position, _), each in sorted(replies.items(), reverse=True):
+        if not each.stop:
+            failure = _failure(each, _OK if outcomes[position] is OK else outcomes[position])
+            if is_late or failure is not _EXPIRED:
+                outcomes[position] = failure
+            continue
+        if not isinstance(outcomes[0], Encoded):
+            outcomes[0] = Encoded([bytes(outcomes[0])])
+        _correct_within(outcomes, each, protocol, is_late)
+
+
+def _failure(each: Expiring, reply: Any) -> Any:
+    if reply == _OK and (each.is_plain or each.is_lock):
+        # Nil makes lock libraries retry.
         return None
-    # Not nil, because the client would then retry, and a script could repeat its other effects.
-    return _EXPIRED if is_replaced and is_late else outcome
+    # Other scripts get an error, because a client that retries could repeat their other effects.
+    return 0 if reply == _ONE and each.is_plain else _EXPIRED
+
+
+def _correct_within(outcomes: list[Encoded], each: Expiring, protocol: int, is_late: bool) -> None:
+    """Replaces the bytes from `each.start` to `each.stop` of a transaction's reply. They may span several pieces."""
+    overlaps, offset = [], 0
+    for pieces in outcomes:
+        for number, piece in enumerate(pieces):
+            if offset < each.stop and each.start < offset + len(piece):
+                overlaps.append((pieces, number, max(0, each.start - offset), each.stop - offset))
+            offset += len(piece)
+    failure = _failure(each, b"".join(pieces[number][start:stop] for pieces, number, start, stop in overlaps))
+    if is_late or failure is not _EXPIRED:
+        replacement = encode(failure, protocol)
+        for pieces, number, start, stop in overlaps:
+            pieces[number], replacement = pieces[number][:start] + replacement + pieces[number][stop:], b""

@@ -89,12 +89,19 @@ class ForwardedRequests(Struct, array_like=True):
 
 
 class Expiring(Struct, array_like=True):
-    """A key that a command has both read and written with a time to live, as lock commands do."""
+    """A reply that may grant or extend a lock, and the key of that lock (`lock_grants`)."""
 
     position: int
     name: str
     ttl_ms: int
-    is_pinned: bool
+    #: True if the key is known as a lock, because it was created like one.
+    is_lock: bool
+    # A leader of log version 9 does not send these fields, and its followers ignore them.
+    #: True for a single command. A script has no known reply for a failure.
+    is_plain: bool = False
+    #: The byte range of the command's reply within the reply of its transaction. Otherwise both are 0.
+    start: int = 0
+    stop: int = 0
 
 
 class Reply(Struct, array_like=True):

@@ -11,7 +11,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
-from .late_replies import LATE_MS, catch_up, correct
+from .late_replies import LATE_MS, catch_up, correct, is_lost
 from .messages import CommandRequest, Reply, outcomes_of
 
 #: Arguments: the version of each key read, the keys changed, and the write's log index.
@@ -48,13 +48,11 @@ class Pending(Struct, eq=False):
 
     def _finish(self, context: NodeContext, replied: Replied, reply: Reply, is_current: bool) -> None:
         outcomes = outcomes_of(reply, replied.pieces[1:], is_transaction=self.request.is_transaction)
-        corrected: set[int] = set()
-        for each in reply.expiring:
-            node, outcome = context.nodes[GROUP], outcomes[each.position]
-            better = correct(node, replied, each, outcome, node.now_ms() - self.since_ms, is_current)
-            if better is not outcome and each.position not in corrected:
-                corrected.add(each.position)
-                outcomes[each.position] = better
+        if reply.expiring:
+            node = context.nodes[GROUP]
+            waited_ms = node.now_ms() - self.since_ms
+            if lost := [each for each in reply.expiring if is_lost(node, replied, each, waited_ms, is_current)]:
+                correct(outcomes, lost, self.request.protocol, is_late=waited_ms >= LATE_MS)
         if self.on_done is not None and reply.tracked is not None:
             self.on_done(reply.tracked[0], set(reply.tracked[1]), replied.index)
         settle(self.answered, outcomes)
