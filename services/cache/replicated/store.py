@@ -291,6 +291,10 @@ class LineStore:
     def fill_lease(self, key: str) -> FillLease | None:
         return self._fill_leases.of(key, self._time_ms)
 
+    def filling_keys(self) -> list[str]:
+        """Returns the keys that have a fill lease. May include expired leases."""
+        return [*self._fill_leases.by_key]
+
     def fill_leases_of(self, asker: str) -> list[FillLease]:
         """Returns the fill leases that `asker` (the id of a node's process) has now. Scans all leases."""
         return [lease for lease in self._fill_leases.by_key.values() if lease.grant_index_of(asker) is not None]

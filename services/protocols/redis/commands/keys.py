@@ -20,6 +20,7 @@ from ..resp.numbers import check_option_count, database_of, integer, options
 from ..resp.replies import OK, RedisError
 from ..resp.values import whole_number
 from ..staging.changes import StagedChanges
+from ..staging.copies import copy_of
 from ..staging.pacing import paced
 from ..table import ALL_KEYS, TWO_KEYS, Arguments, data
 
@@ -60,13 +61,13 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("renamenx", 3, TWO_KEYS, writes=True)
 def rename(staged: StagedChanges, arguments: Arguments) -> Any:
     name, source, destination = arguments
-    value, is_conditional = staged.copy_of(source), name.upper() == b"RENAMENX"
+    value, is_conditional = copy_of(staged, source), name.upper() == b"RENAMENX"
     if value is None:
         raise RedisError("ERR no such key")
     if is_conditional and staged.stored(destination) is not None:
         return 0
     if source != destination:
-        staged.store(destination, *value)
+        value.store(staged, destination)
         staged.remove(source, is_deletion=False)
     return 1 if is_conditional else OK
 
@@ -74,11 +75,11 @@ def rename(staged: StagedChanges, arguments: Arguments) -> Any:
 def _copy(staged: StagedChanges, source: bytes, database: int, destination: bytes, *, replaces: bool) -> int:
     if (staged.database, source) == (database, destination):
         raise RedisError("ERR source and destination objects are the same")
-    value = staged.copy_of(source)
+    value = copy_of(staged, source)
     with staged.selecting(database):
         if value is None or (not replaces and staged.stored(destination) is not None):
             return 0
-        staged.store(destination, *value)
+        value.store(staged, destination)
     return 1
 
 

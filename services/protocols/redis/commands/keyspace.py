@@ -30,6 +30,7 @@ from ..resp.numbers import database_of, one_of, options, scan_words
 from ..resp.replies import OK, RedisError
 from ..session import Session
 from ..staging.changes import ELEMENT_STEPS, KEY_STEPS, StagedChanges
+from ..staging.copies import copy_of
 from ..table import NO_KEYS, Arguments, connection, data
 from ..writes.batch import FLUSH_KEYS
 
@@ -137,13 +138,19 @@ def _existing(staged: StagedChanges, database: int, pattern: bytes, names: Itera
         if not matches(staged, pattern, key):
             continue
         if name in staged.changes:
-            exists = staged.changes[name].value is not None
+            exists = staged.changes[name].value is not None and not staged.maybe_drop_invalidated(name)
+        elif (line := store.line_at(name, staged.now_ms)) is not None and not line.tags:
+            exists = True
         else:
             # Only the log decides that a line has expired, and the pattern does not reserve tags. So read such keys.
-            line = store.line_at(name, staged.now_ms)
-            exists = (line is not None and not line.tags) or bool(staged.version(name))
+            exists = staged.version(name) > 0
         if exists:
             yield key
+
+
+def _filling_keys(staged: StagedChanges, database: int) -> list[bytes]:
+    """Returns the missing keys whose values are being computed. Removing such a key ends its fill lease."""
+    return [key for _, key in _keys_in(staged, database, staged.list_keys(database).filling_keys())]
 
 
 async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> list[bytes]:
@@ -250,7 +257,7 @@ def _flushed(arguments: Arguments, database: int) -> range:
 def flush_staged(staged: StagedChanges, arguments: Arguments) -> Any:
     for database in _flushed(arguments, staged.database):
         with staged.selecting(database):
-            for key in [*_staged_keys(staged, database)]:
+            for key in [*_staged_keys(staged, database), *_filling_keys(staged, database)]:
                 staged.remove(key, is_deletion=False)
     return OK
 
@@ -258,16 +265,19 @@ def flush_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 @connection("flushdb", -1)
 @connection("flushall", -1)
 async def flush(session: Session, arguments: Arguments) -> Any:
-    """Deletes all keys that existed when the command started, one page at a time."""
+    """Deletes all keys that existed or were being computed when the command started, one page at a time."""
     databases, coherence = _flushed(arguments, session.database), session.call.context.parts[Coherence]
     await session.call.linearizable()
     await wait_settled(session.call)
+    # The fill leases go first. Otherwise a fill could store its value in a page that is already done.
+    filling = coherence.machine.filling_keys()
+    for first in range(0, len(filling), KEYS_MAX):
+        await _remove(session, databases, filling[first : first + KEYS_MAX])
+        await asyncio.sleep(0)
     for database in databases:
         ranges, after = ranges_of(database, session.call.key_prefixes), ""
         while page := _page(coherence.machine, ranges, after):
-            request = session.request([[FLUSH_KEYS, *(key_in(name)[1] for name in page)]])
-            request.database = database
-            await session.run_request(request)
+            await _remove(session, databases, page)
             if len(page) < KEYS_MAX:
                 break
             after = page[-1]
@@ -276,22 +286,35 @@ async def flush(session: Session, arguments: Arguments) -> Any:
     return OK
 
 
+async def _remove(session: Session, databases: range, names: list[str]) -> None:
+    """Removes those keys that are in these databases and that the client may use."""
+    selected: dict[int, list[bytes]] = {}
+    for database, key in map(key_in, names):
+        if database in databases and key.startswith(session.call.key_prefixes):
+            selected.setdefault(database, []).append(key)
+    for database, keys in selected.items():
+        request = session.request([[FLUSH_KEYS, *keys]])
+        request.database = database
+        await session.run_request(request)
+
+
 @data("swapdb", 3, NO_KEYS, audited_right="admin")
 def swapdb(staged: StagedChanges, arguments: Arguments) -> Any:
     first = database_of(arguments[1], "invalid first DB index")
     databases = first, database_of(arguments[2], "invalid second DB index")
     # A key grows when it leaves database 0, because its name is escaped. The reserve lets a full cache swap anyway.
     staged.intent.drains, had_collections = True, staged.intent.has_collections
-    for key in {key: None for database in databases for key in _staged_keys(staged, database)}:
+    listings = (find(staged, database) for database in databases for find in (_staged_keys, _filling_keys))
+    for key in dict.fromkeys(chain.from_iterable(listings)):
         values = []
         for database in databases:
             with staged.selecting(database):
-                values.append(staged.copy_of(key))
+                values.append(copy_of(staged, key))
         for database, value in zip(databases, reversed(values), strict=True):
             with staged.selecting(database):
                 staged.remove(key, is_deletion=False)
                 if value is not None:
-                    staged.store(key, *value)
+                    value.store(staged, key)
     # The strings of a database do not belong to its collections, so they must not be pinned with them.
     staged.intent.has_collections = had_collections
     return OK

@@ -67,7 +67,9 @@ def set_value(staged: StagedChanges, arguments: Arguments) -> Any:
     ttl_ms = KEEP_EXPIRY if "KEEPTTL" in given else ttl_ms_of(given, staged.wall_ms, "set")
     # `NX` and `XX` accept a key of any type.
     needs_value = "GET" in given or condition.startswith("IF")
-    before = staged.get(key) if needs_value else staged.stored(key) if condition else None
+    # The next batch predicts a kept expiry from the stored row, so the write must check its version.
+    is_read = condition or ttl_ms == KEEP_EXPIRY
+    before = staged.get(key) if needs_value else staged.stored(key) if is_read else None
     holds = not condition or _holds(condition, before, given[condition])
     if holds:
         if condition == "NX" and ttl_ms is None:

@@ -30,6 +30,7 @@ from mufakat_server.services.cache.replicated.commands import (
     Message,
 )
 from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.cache.replicated.tables.key_tags import KEY_TAGS_SINCE
 from mufakat_server.services.cache.replicated.tables.scripts import FLUSH, digest_of
 from mufakat_server.services.cache.request_limits import limits_of
 
@@ -42,6 +43,7 @@ from .call import RedisCall
 from .drafts import Draft
 from .due_fields import CHECK_STEPS, FIELD_STEPS, due_positions, removal_of
 from .intents import Intent
+from .invalidations import Invalidations
 from .long_runs import LongRun, NeedsLongRun
 from .savepoints import Savepoints
 from .types import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
@@ -254,8 +256,8 @@ class StagedChanges(Savepoints):
         if name in self.changes:
             self.versions.setdefault(name, CHANGED)
             return CHANGED
-        self._row(name)
-        return self.versions[name]
+        row = self._row(name)
+        return CHANGED if row is not None and row.tags and self.maybe_drop_invalidated(name) else self.versions[name]
 
     def stored(self, key: bytes, *, is_sweep: bool = False) -> bytes | Collection | None:
         """Returns the stored value (JSON or a collection), or None if the key is missing. First removes the due
@@ -265,9 +267,11 @@ class StagedChanges(Savepoints):
         if change is not None and (type(value := change.value) is Draft or value != KEEP_VALUE):
             self.versions.setdefault(name, CHANGED)
             self.spend(ELEMENT_STEPS)
-            found = value.value if isinstance(value, Draft) else value
+            found, tags = value.value if isinstance(value, Draft) else value, change.tags
         else:
-            found = None if (row := self._row(name)) is None else row.value
+            found, tags = (None, ()) if (row := self._row(name)) is None else (row.value, row.tags)
+        if tags and self.maybe_drop_invalidated(name):
+            return None
         if type(found) is Collection and found.kind == TIMED_HASH:
             return self._without_due_fields(key, found, is_sweep)
         return found
@@ -332,17 +336,22 @@ class StagedChanges(Savepoints):
         assert deadline is not None, "the line expires"
         return StoredTtl(max(1, deadline - now_ms), row)
 
-    def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None, bool] | None:
-        """Returns `(value, ttl_ms, is_pinned)` of a key, to be passed to `store`. Returns None for a missing key."""
-        name, stored = self.name(key), self.stored(key)
-        if stored is None:
-            return None
-        if isinstance(stored, Collection):
-            draft = self.changes[name].value if name in self.changes else None
-            return draft if isinstance(draft, Draft) else Draft(stored, name), self.ttl_ms(key), False
-        is_pinned = self.context.parts[Coherence].machine.is_pinned(name)
-        is_pinned |= self.will_be_pinned is not None and self.will_be_pinned(name)
-        return stored, self.ttl_ms(key), is_pinned or (name in self.changes and self.changes[name].is_pinned)
+    def tags(self, name: str) -> tuple[str, ...]:
+        change = self.changes.get(name)
+        source = change if change is not None and change.value != KEEP_VALUE else self._row(name)
+        return () if source is None else source.tags
+
+    def maybe_drop_invalidated(self, name: str) -> bool:
+        """Removes a key if a staged change of another key has invalidated its value. Returns whether it did."""
+        if not (tags := self.tags(name)) or self.log_version < KEY_TAGS_SINCE:
+            return False
+        self.invalidations = self.invalidations or Invalidations(self.changes, self._find)
+        if not self.invalidations.covers(name, tags, self.spend):
+            return False
+        self._change(name, StagedChange(None, removal=MOVED))
+        if self.key_events:
+            self.expired_fields[name] = self.changes[name]
+        return True
 
     # Writing
 
@@ -358,7 +367,7 @@ class StagedChanges(Savepoints):
         *,
         tags: tuple[str, ...] = (),
     ) -> None:
-        """Writes a value that is already JSON, or a copy of a collection."""
+        """Writes a value that is already JSON, or a copy of a collection. For `KEEP_EXPIRY`, read the key first."""
         name = self.name(key)
         if ttl_ms == 0:
             self.remove(key)
@@ -372,15 +381,12 @@ class StagedChanges(Savepoints):
             if ttl_ms == KEEP_EXPIRY:
                 ttl_ms = before.ttl_ms
             is_pinned |= before.stays_pinned(ttl_ms)
-        elif ttl_ms == KEEP_EXPIRY and name not in self.versions:
-            # The next batch predicts the new expiry from this row, so the write must check its version.
-            self._row(name)
         is_claim = before is not None and before.is_claim and isinstance(stored, bytes) and before.value == stored
         self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned, None, is_claim))
 
     def edit(self, key: bytes, value: bytes) -> None:
         """Replaces the value of a key, and keeps its expiry and tags."""
-        self.store(key, self._json_of(value), KEEP_EXPIRY, tags=self._tags(self.name(key)))
+        self.store(key, self._json_of(value), KEEP_EXPIRY, tags=self.tags(self.name(key)))
 
     def splice(self, key: bytes, before: Collection, splices: list[Splice]) -> Collection:
         """Applies splices and returns the new collection. `before` is the key's value, or empty for a missing key.
@@ -398,7 +404,7 @@ class StagedChanges(Savepoints):
         if earlier is not None and type(draft := earlier.value) is Draft:
             tags = earlier.tags
         else:
-            draft, tags = Draft(before, name if before.root.count else None), self._tags(name)
+            draft, tags = Draft(before, name if before.root.count else None), self.tags(name)
         changed = draft.after(splices, after)
         # `_use` calls `spend`, which pauses if necessary.
         self.work_steps += (changed.size - draft.size) // BYTES_PER_STEP
@@ -464,13 +470,6 @@ class StagedChanges(Savepoints):
         if len(value) > self.limits.value_bytes:
             raise RedisError("ERR " + self.limits.exceeded("value_bytes", f"the value has {len(value)} bytes"))
         return to_json(value, self.limits.value_bytes)
-
-    def _tags(self, name: str) -> tuple[str, ...]:
-        before = self.changes.get(name)
-        if before is not None and before.value != KEEP_VALUE:
-            return before.tags
-        row = self._row(name)
-        return () if row is None else row.tags
 
     def _change(self, name: str, change: StagedChange) -> None:
         self._use(name)

@@ -6,6 +6,7 @@ from typing import Any
 from mufakat_server.services.cache.reading import Row
 from mufakat_server.services.cache.replicated.commands import MOVED, Message
 
+from .invalidations import Invalidations
 from .types import StagedChange
 
 #: A savepoint: its depth, the number of messages, and the number of changes so far.
@@ -16,8 +17,8 @@ class Savepoints:
     """The undo log of `services.protocols.redis.staging.changes.StagedChanges`."""
 
     __slots__ = (
-        "_changes_count", "_messages_before", "_undo_log", "changes", "expired_fields", "key_events", "messages",
-        "on_fields_expired", "peek",
+        "_changes_count", "_messages_before", "_undo_log", "changes", "expired_fields", "invalidations", "key_events",
+        "messages", "on_fields_expired", "peek",
     )  # fmt: skip
 
     # These three attributes exist only if `key_events` is set.
@@ -25,12 +26,14 @@ class Savepoints:
     peek: Callable[[str], Row | None]
     #: Called with this object and a key, after the due fields of that hash were removed.
     on_fields_expired: Callable[[Any, str], None]
-    #: The changes that have removed due fields. They do not count as changes by the current command.
+    #: The changes that have removed due fields or an invalidated value. They are not the current command's own.
     expired_fields: dict[str, StagedChange]
 
     def __init__(self) -> None:
         #: Changes of all commands, by key.
         self.changes: dict[str, StagedChange] = {}
+        #: Created when a command first meets a value with tags.
+        self.invalidations: Invalidations | None = None
         self.messages: list[Message] = []
         #: The keyspace notifications that are on (`SetKeyEvents.flags`).
         self.key_events = ""
@@ -85,6 +88,8 @@ class Savepoints:
         for name, before in self._undo_log.pop().items():
             if before is None:
                 del self.changes[name]
+                if self.invalidations is not None:
+                    self.invalidations.on_undone(name)
             else:
                 self.changes[name] = before
         self._undo_log.append({})

@@ -84,6 +84,8 @@ class LongWrite:
         staged.on_use, staged.on_listing = self._reserve, self._reserve_listing
         batch = Batch(staged)
         batch.add(self.job)
+        if staged.invalidations is not None:
+            staged.invalidations.remove_covered(staged.spend)
         self.phase, parts = Phase.STAGING, 0
         for part in parts_of(batch, self.origin.boot):
             self._append_part(part)

@@ -203,6 +203,8 @@ class Writer:
                 finally:
                     if verdict is not Verdict.RAN:
                         (self._blocked if verdict is Verdict.BLOCKED else self._long).append((origin, job))
+            if batch.staged.invalidations is not None:
+                batch.staged.invalidations.remove_covered()
             write = conditional_write_of(batch, origin.node, origin.boot, origin.seen_index)
             return encode_command(write), write.edits
         except Exception as error:
