@@ -27,11 +27,12 @@ def import_command(
 ) -> None:
     """Copy all keys of a Redis server or an RDB file into the cache.
 
-    SOURCE is redis://HOST:PORT, rediss://HOST:PORT or a file. The password of a server comes from the URL or from
-    REDISCLI_AUTH. The source is only read. Stop the programs that write to it first.
+    SOURCE is redis://HOST:PORT, rediss://HOST:PORT or a file, which may be compressed with gzip. The password of a
+    server comes from the URL or from REDISCLI_AUTH. The source is only read. Stop its writers first.
 
     The command prints a report, and writes nothing unless all data fits. After the copy, it compares both sides.
-    To resume an interrupted import, repeat the command.
+    It ends with "All are equal" only if it has left nothing out and has no warning. To resume an interrupted import,
+    repeat the command.
     """
     from mufakat_server.services.tools.transfer.importing import Options, import_keys
     from mufakat_server.services.tools.transfer.sources import Certificates, open_source
@@ -50,19 +51,28 @@ def import_command(
     default="redis",
     show_default=True,
     help="The server that will load FILE. Redis and Valkey differ in the expiry of hash fields. old-redis is Redis 5 "
-    "to 7.0, and omits the lag of stream groups and the active time of their consumers.",
+    "to 7.0, and omits the lag of stream groups, the active time of their consumers, and the expiry of hash fields.",
+)
+@click.option(
+    "--stream-encoding",
+    type=click.Choice(["old", "new"]),
+    help="new is for Redis 8.8, Valkey 9.1 and later. It matters only for a few lengths of stream values, and the "
+    "command warns about those. Default: new with --for valkey, otherwise old.",
 )
 @with_cluster
-def export_command(cluster: Cluster, file: Path, server: str) -> None:
+def export_command(cluster: Cluster, file: Path, server: str, stream_encoding: str | None) -> None:
     """Write all keys of the cache to FILE, in the RDB format of Redis.
 
     FILE shows one moment, and has every write that was acknowledged before the command began. An existing FILE is
     replaced only after the new one is complete.
+
+    RDB has no JSON types and no tags. To move data between Mufakat clusters, use `mufakat backup` and
+    `mufakat restore`.
     """
     from mufakat_server.services.tools.transfer.exporting import export_keys
     from mufakat_server.services.tools.transfer.target import Target
 
-    export_keys(Target(cluster), file, server)
+    export_keys(Target(cluster), file, server, stream_encoding)
 
 
 COMMANDS = (import_command, export_command)

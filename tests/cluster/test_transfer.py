@@ -73,6 +73,7 @@ def test_keys_of_all_types_survive_a_leader_kill_and_the_way_back(nodes, source,
 
     assert (imported.exit_code, exported.exit_code, len(killed)) == (0, 0, 1), imported.output + exported.output
     assert "Compared 3,000 keys" in imported.output
+    assert imported.output.endswith("All are equal.\n")
     with redis_in(tmp_path / "new", "redis-server", free_port()) as copy:
         assert digest_of(copy, KEYS) == digest_of(source, KEYS)
 
@@ -161,7 +162,32 @@ def test_data_that_cannot_be_stored_is_reported_and_skipped_only_on_request(node
     assert "Cannot be stored: a library of functions." in rejected.output
     assert '(MUFAKAT_CACHE_VALUE_BYTES_MAX): 1 key ("large\\u001b[0m").' in rejected.output
 
-    assert (nodes.run("import", source.url, "--skip-unsupported").exit_code, nodes.client().keys()) == (0, [b"small"])
+    skipped = nodes.run("import", source.url, "--skip-unsupported")
+    assert (skipped.exit_code, nodes.client().keys(), "All are equal" in skipped.output) == (0, [b"small"], False)
+    assert "Not copied: a library of functions." in skipped.output
+
+
+def test_replica_without_its_primary_is_copied_with_a_warning(nodes, source):
+    source.set("old", 1)
+    source.replicaof("127.0.0.1", free_port())
+
+    dry, result = nodes.run("import", source.url, "--dry-run"), nodes.run("import", source.url)
+
+    assert (result.exit_code, nodes.client().keys(), "All are equal" in result.output) == (0, [b"old"], False)
+    assert "Warning: The source is a replica without contact" in dry.output
+    assert "Warning: The source is a replica without contact" in result.output.partition("Copied 1 key")[2]
+
+
+def test_json_that_changes_its_type_is_reported_on_both_ways(nodes, tmp_path):
+    ask(nodes.cluster.port("node1"), "/cache/put", {"key": "enabled", "value": False})
+
+    exported = nodes.run("export", tmp_path / "dump.rdb", "--stream-encoding", "new")
+    nodes.client().flushall()
+    imported = nodes.run("import", tmp_path / "dump.rdb")
+
+    assert (exported.exit_code, imported.exit_code, "All are equal" in imported.output) == (0, 0, False)
+    assert '1 key ("enabled")' in exported.output
+    assert "dropped the JSON type or the tags of 1 key" in imported.output
 
 
 def test_comparison_finds_a_write_during_the_copy(nodes, source, monkeypatch):

@@ -13,10 +13,11 @@ from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.tools.launcher.printing import echo
 
 from .capacity import Capacity, proposal
-from .report import counted, differences, report
+from .report import differences, omissions, report
 from .sources import Source
 from .survey import SizeLimits, Survey, records_with_progress, survey
 from .target import Target
+from .wording import counted
 from .writer import Writer
 
 
@@ -46,6 +47,11 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
         elif proposed.policy != current.policy:
             echo(f"The policy stays {current.policy}. `--configure` sets the proposed one.")
         _copy(source, writer, before)
+    _compare(source, target, limits, before)
+
+
+def _compare(source: Source, target: Target, limits: SizeLimits, before: Survey) -> None:
+    """Users switch over after "All are equal", so any data that was left out or is in doubt prevents that message."""
     started = time.monotonic()
     after = survey(source, target.snapshot(), limits, "Comparing")
     for line in differences(after, with_missing=True):
@@ -55,7 +61,12 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
             "The two sides differ, because a program has written to one of them. Stop all writers, then repeat the "
             "command with --replace."
         )
-    echo(f"Compared {counted(after.keys.total())} in {time.monotonic() - started:.0f} s. All are equal.")
+    compared = f"Compared {counted(after.keys.total())} in {time.monotonic() - started:.0f} s"
+    if lines := omissions(after, "Not copied"):
+        echo("\n".join(lines))
+        echo(f"{compared}, without a difference. Data may be missing: read the lines above before you switch over.")
+    else:
+        echo(f"{compared}. All are equal.")
 
 
 def _size_limits(writer: Writer) -> SizeLimits:

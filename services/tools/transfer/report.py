@@ -1,17 +1,14 @@
 """Formats the report of an import."""
 
-from collections.abc import Collection
 from heapq import nsmallest
 
-from mufakat_cli.output import in_bytes, visible
+from mufakat_cli.output import in_bytes
 from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.tools.launcher.printing import table
 
 from .capacity import Capacity
-from .survey import Place, Survey
-
-EXAMPLES_MAX = 3
-KEY_CHARACTERS_MAX = 60
+from .survey import Survey
+from .wording import EXAMPLES_MAX, counted, examples
 
 
 def report(found: Survey, current: Capacity, proposed: Capacity) -> str:
@@ -21,7 +18,7 @@ def report(found: Survey, current: Capacity, proposed: Capacity) -> str:
     lines = [table(("type", "keys", "with an expiry", "memory"), cells), ""]
     if found.databases:
         lines.append(f"Databases: {', '.join(map(str, sorted(found.databases)))}.")
-    lines += [f"Cannot be stored: {what}{_examples(places)}." for what, places in found.unsupported.items()]
+    lines += omissions(found, "Cannot be stored")
     if equal := found.keys.total() - len(found.missing) - len(found.different):
         lines.append(f"Already in the cluster: {counted(equal)}.")
     lines += differences(found, with_missing=False)
@@ -34,6 +31,12 @@ def report(found: Survey, current: Capacity, proposed: Capacity) -> str:
     return "\n".join([*lines, "", table(headings, settings), ""])
 
 
+def omissions(found: Survey, title: str) -> list[str]:
+    """Returns one line for each kind of data that the import leaves behind, or may have missed."""
+    lines = [f"{title}: {what}{examples(places)}." for what, places in found.unsupported.items()]
+    return lines + [f"Warning: {each}" for each in found.warnings]
+
+
 def differences(found: Survey, *, with_missing: bool) -> list[str]:
     kinds = (
         ("Missing in the cluster", found.missing if with_missing else set()),
@@ -41,26 +44,7 @@ def differences(found: Survey, *, with_missing: bool) -> list[str]:
         ("Only in the cluster, and kept", found.extra),
     )
     return [
-        f"{title}{_examples([key_in(name) for name in nsmallest(EXAMPLES_MAX, names)], len(names))}."
+        f"{title}{examples([key_in(name) for name in nsmallest(EXAMPLES_MAX, names)], len(names))}."
         for title, names in kinds
         if names
     ]
-
-
-def counted(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
-
-
-def shown_key(key: bytes) -> str:
-    text = visible(key[: 4 * KEY_CHARACTERS_MAX].decode("utf-8", "backslashreplace"))
-    return f'"{text}"' if len(text) <= KEY_CHARACTERS_MAX else f'"{text[:KEY_CHARACTERS_MAX]}..."'
-
-
-def _examples(places: Collection[Place], count: int = 0) -> str:
-    """Returns the end of a sentence, such as `: 2 keys ("a", "b" in database 1)`."""
-    keys = [(database, key) for database, key in places if key is not None]
-    if not keys:
-        return ""
-    count = count or len(keys)
-    shown = [shown_key(key) + (f" in database {number}" if number else "") for number, key in keys[:EXAMPLES_MAX]]
-    return f": {counted(count)} ({', '.join(shown)}{', ...' if count > len(shown) else ''})"

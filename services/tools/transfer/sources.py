@@ -1,34 +1,37 @@
 """Reads the keys of an RDB file or of a running Redis server. Each call of `records` reads the source again."""
 
+import gzip
 import os
 import re
 import ssl
+import zlib
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import BinaryIO, NamedTuple, Protocol, cast
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from mufakat_server.common.clock import wall_us
-from mufakat_server.services.protocols.redis.rdb.errors import OtherFormat, RdbError, Unsupported
+from mufakat_server.services.protocols.redis.rdb.errors import OtherFormat, RdbError
 from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped, read_file
-from mufakat_server.services.protocols.redis.rdb.payloads import decode
 from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError, reason, unreadable
 
 from .link import Endpoint, Link, Rejected
+from .scanning import PAGE_KEYS_MAX, SKEW_SECONDS_MAX, Scan, info_of, time_ms_of
+from .wording import BACKUP_ADVICE, counted
 
 #: `redis-cli` reads its password from this variable, too. Unlike a URL, it does not appear in the process list.
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 #: Redis replies to `DUMP` only after it has serialized the whole value.
 REPLY_SECONDS = 120.0
-#: The number of keys per pipeline adapts, so that the server buffers about `PAGE_BYTES` of replies.
-PAGE_KEYS_MIN, PAGE_KEYS_MAX, PAGE_BYTES = 4, 1_000, 4 << 20
-#: A larger difference between the clocks of the source and of this host is reported.
-SKEW_SECONDS_MAX = 5
+#: `mufakat export` writes this property of a file: the number of keys that have lost their JSON type or their tags.
+CHANGED_KEYS_PROPERTY = b"mufakat-changed-keys"
+_GZIP_START = b"\x1f\x8b"
 #: By the code of an error reply.
 _ADVICE = {
     "NOAUTH": f" Give the password in {PASSWORD_VARIABLE}, or in the URL.",
-    "NOPERM": " The user needs these ACL rules: ~* +@read +@connection +info +time",
+    "NOPERM": " The user needs these ACL rules: ~* +@read +@connection +select +info +time",
+    "MASTERDOWN": " Import the primary. If it is lost, run `CONFIG SET replica-serve-stale-data yes` here.",
 }
 
 
@@ -39,6 +42,8 @@ class Source(Protocol):
     policy: str
     #: Sentences for the report.
     notes: list[str]
+    #: The reasons to believe that data is missing, as of the last complete call of `records`.
+    warnings: list[str]
     #: The share of the source that `records` has read.
     fraction: float
 
@@ -67,24 +72,35 @@ class FileSource:
         self._path = path
         self.name, self.policy, self.fraction = str(path), "", 0.0
         self.notes: list[str] = []
+        self.warnings: list[str] = []
 
     def records(self) -> Iterator[Record | Skipped]:
+        properties = {CHANGED_KEYS_PROPERTY: b""}
         try:
             with self._path.open("rb") as file:
                 size = os.fstat(file.fileno()).st_size
-                for count, record in enumerate(read_file(file)):
+                is_compressed = file.peek().startswith(_GZIP_START)
+                content = cast(BinaryIO, gzip.GzipFile(fileobj=file)) if is_compressed else file
+                for count, record in enumerate(read_file(content, properties)):
                     if not count % PAGE_KEYS_MAX:
                         self.fraction = file.tell() / size
                     yield record
+        except (gzip.BadGzipFile, zlib.error, EOFError) as error:
+            raise ClusterError(f"{self.name} cannot be imported: its gzip data is damaged or incomplete.") from error
         except OSError as error:
             raise ClusterError(f"{unreadable(error, self._path)}.") from error
         except OtherFormat as error:
             raise ClusterError(
-                f"{self.name} cannot be imported: {error.reason}. If the file is compressed, unpack it. If it is an "
-                "append-only file, start Redis with it, and import the URL of that server."
+                f"{self.name} cannot be imported: {error.reason}. If it is an archive, or is compressed other than "
+                "by gzip, unpack it. If it is an append-only file, start Redis with it, and import the URL of that "
+                "server."
             ) from error
         except RdbError as error:
             raise ClusterError(f"{self.name} cannot be imported: {error}.") from error
+        changed, self.warnings = properties[CHANGED_KEYS_PROPERTY], []
+        if re.fullmatch(rb"\d{1,19}", changed):
+            loss = f"The export of this file dropped the JSON type or the tags of {counted(int(changed))}."
+            self.warnings.append(f"{loss} {BACKUP_ADVICE}")
 
 
 class ServerSource:
@@ -94,37 +110,29 @@ class ServerSource:
         self._endpoint = _endpoint_of(url, certificates)
         self.name, self.fraction = f"Redis at {self._endpoint}", 0.0
         self.notes: list[str] = []
+        self.warnings: list[str] = []
         with self._connected() as link:
-            info = _info(link)
-            skew_seconds = abs(int(link.ask(b"TIME")[0]) - wall_us() // 1_000_000)
+            info, time_ms = info_of(link), time_ms_of(link)
+        skew_seconds = 0 if time_ms is None else abs(time_ms - wall_us() // 1000) // 1000
         self.policy = info.get("maxmemory_policy", "")
         if "mufakat_version" in info:
-            raise UsageError(f"{self._endpoint} is a Mufakat node. Use `mufakat export` there, and import the file.")
+            raise UsageError(f"{self._endpoint} is a Mufakat node. {BACKUP_ADVICE}")
+        if "sentinel_masters" in info:
+            raise UsageError(f"{self._endpoint} is a Sentinel, which has no keys. Give the URL of its primary.")
         if urlsplit(url).path.strip("/"):
             self.notes.append("All databases are copied, not only the one in the URL.")
-        if info.get("cluster_enabled") == "1":
-            self.notes.append("This server has only a part of a Redis Cluster. Import each of its primaries.")
+        if "master_link_status" in info:
+            self.notes.append("This server is a replica. It is not compared with its primary.")
         if skew_seconds > SKEW_SECONDS_MAX:
             self.notes.append(f"Its clock is {skew_seconds} s off this host's clock. Keys keep their expiry dates.")
 
     def records(self) -> Iterator[Record | Skipped]:
         with self._connected() as link:
-            # Servers before 7.0 have no functions.
-            with suppress(Rejected):
-                if link.ask(b"FUNCTION", b"LIST"):
-                    yield Skipped(0, None, "a library of functions")
-            sizes = {
-                int(name[2:]): int(re.findall(r"\d+", text)[0])
-                for name, text in _info(link).items()
-                if re.fullmatch(r"db\d+", name)
-            }
-            count, total = 0, max(1, sum(sizes.values()))
-            for database in sizes:
-                link.ask(b"SELECT", b"%d" % database)
-                for record in _database(link, database):
-                    count += 1
-                    self.fraction = min(1.0, count / total)
-                    yield record
+            scan = Scan(link)
+            for record in scan.records():
+                self.fraction = scan.fraction
+                yield record
+        self.warnings = scan.warnings
 
     @contextmanager
     def _connected(self) -> Iterator[Link]:
@@ -181,50 +189,3 @@ def _tls_of(files: Certificates) -> ssl.SSLContext:
         except OSError as error:
             raise UsageError("--source-cert and --source-key need a certificate and its key, in PEM form.") from error
     return tls
-
-
-def _info(link: Link) -> dict[str, str]:
-    lines = link.ask(b"INFO").decode("utf-8", "replace").splitlines()
-    return dict(line.split(":", 1) for line in lines if ":" in line)
-
-
-def _database(link: Link, database: int) -> Iterator[Record | Skipped]:
-    try:
-        link.ask(b"PEXPIRETIME", b"")
-        expiry_command = b"PEXPIRETIME"
-    except Rejected:
-        expiry_command = b"PTTL"
-    # `PTTL` is relative. Each key needs its own time, because a large `DUMP` delays the rest of a pipeline.
-    clock = [(b"TIME",)] if expiry_command == b"PTTL" else []
-    # `SCAN` may return a key twice.
-    seen: set[bytes] = set()
-    cursor, count = b"", PAGE_KEYS_MIN
-    while cursor != b"0":
-        cursor, keys = link.ask(b"SCAN", cursor or b"0", b"COUNT", b"%d" % count)
-        keys = [key for key in dict.fromkeys(keys) if key not in seen]
-        seen.update(keys)
-        link.send([words for key in keys for words in ((b"DUMP", key), (expiry_command, key), *clock)])
-        replies = [[_accepted(link.receive()) for _ in range(2 + len(clock))] for _ in keys]
-        size = 0
-        for key, (payload, expiry_ms, *times) in zip(keys, replies, strict=True):
-            # The key may have been removed since the scan.
-            if payload is not None and expiry_ms != -2:
-                size += len(payload)
-                since_ms = int(times[0][0]) * 1000 + int(times[0][1]) // 1000 if times else 0
-                yield _record(database, key, payload, None if expiry_ms == -1 else since_ms + expiry_ms)
-        count = max(PAGE_KEYS_MIN, min(PAGE_KEYS_MAX, 2 * count, count * PAGE_BYTES // (size or 1)))
-
-
-def _accepted(reply: Any) -> Any:
-    if isinstance(reply, Rejected):
-        raise reply
-    return reply
-
-
-def _record(database: int, key: bytes, payload: bytes, expires_at_ms: int | None) -> Record | Skipped:
-    try:
-        return Record(database, key, decode(payload), expires_at_ms)
-    except Unsupported as error:
-        return Skipped(database, key, error.reason)
-    except RdbError as error:
-        return Skipped(database, key, f"a value that cannot be read ({error.reason})")

@@ -22,14 +22,12 @@ from mufakat_server.services.protocols.redis.resp.expiry_options import LONGEST_
 from .progress import with_progress
 from .snapshot import Snapshot
 from .sources import Source
+from .wording import Place
 
 #: Two expiries count as equal within this time. Redis before 7.0 reports only the time that is left.
 EXPIRY_TOLERANCE_MS = 1_000
 #: Upper bound for the bytes of a `RESTORE` besides its key and payload.
 _RESTORE_BYTES = 100
-
-#: A database number and a key. The key is None for data that has no key, such as functions.
-Place = tuple[int, bytes | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +48,8 @@ class Survey:
     databases: set[int] = field(default_factory=set)
     #: The reason -> the data that cannot be stored.
     unsupported: dict[str, list[Place]] = field(default_factory=dict)
+    #: The reasons to believe that the source has not shown all data.
+    warnings: list[str] = field(default_factory=list)
     #: The cache's names of the keys that the cluster lacks, has with another value or expiry, or has alone.
     missing: set[str] = field(default_factory=set)
     different: set[str] = field(default_factory=set)
@@ -71,6 +71,7 @@ def survey(source: Source, snapshot: Snapshot, limits: SizeLimits, activity: str
             found.unsupported.setdefault(obstacle, []).append((record.database, record.key))
         else:
             _add(found, record, size, snapshot)
+    found.warnings = source.warnings
     now_ms = wall_us() // 1000
     found.extra = {name for name in found.extra if _live(snapshot.record(snapshot.lines[name]), now_ms)}
     return found

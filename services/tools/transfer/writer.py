@@ -11,8 +11,8 @@ from mufakat_server.services.protocols.redis.rdb.payloads import encode
 from mufakat_server.services.tools.launcher.errors import ClusterError, NoCluster, reason
 
 from .link import Endpoint, Link, Rejected, Words
-from .report import shown_key
 from .target import PATIENCE_SECONDS, attempts
+from .wording import shown_key
 
 BATCH_KEYS_MAX, BATCH_BYTES_MAX = 1_000, 1 << 20
 #: Time for one reply. A node needs about a second for each 100,000 elements of a value.

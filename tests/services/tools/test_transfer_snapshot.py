@@ -14,11 +14,15 @@ from tests.services.cache.test_eviction import begin_large, cache, changes, redi
 TAKEN_MS = 1_700_000_000_000
 
 
-def keys_in_backup(log, folder):
+def snapshot_of(log, folder):
     machine = SERVICES["cache"].replicated()
     machine.inner = log.machine
     encoder = BackupEncoder(BackupHead(TAKEN_MS, "cache", "node1", "0.1.0"), SnapshotMeta(log.index, 1, log.time_ms))
-    snapshot = Snapshot(write_backup(folder / "cache.backup", encoder.pieces(machine.snapshot())))
+    return Snapshot(write_backup(folder / "cache.backup", encoder.pieces(machine.snapshot())))
+
+
+def keys_in_backup(log, folder):
+    snapshot = snapshot_of(log, folder)
     return {record.key: record[2:] for record in map(snapshot.record, snapshot.lines.values())}
 
 

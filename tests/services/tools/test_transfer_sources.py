@@ -1,17 +1,18 @@
 """Tests how `mufakat import` reads its sources and compares their keys, without a cluster."""
 
 import gzip
+import lzma
+import subprocess
+from io import BytesIO
 from types import SimpleNamespace
 
 import pytest
 
 from bench.transfer import redis_in
 from mufakat_server.services.cache.databases import name_in
-from mufakat_server.services.protocols.redis.rdb.files import Record
-from mufakat_server.services.protocols.redis.rdb.payloads import encode
+from mufakat_server.services.protocols.redis.rdb.files import Record, write_file
 from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError
-from mufakat_server.services.tools.transfer import sources, survey
-from mufakat_server.services.tools.transfer.link import Rejected
+from mufakat_server.services.tools.transfer import survey
 from mufakat_server.services.tools.transfer.sources import Certificates, open_source
 from tests.cluster.tools import free_port
 from tests.services.tiers import needs_redis
@@ -33,9 +34,9 @@ def server(tmp_path):
 
 
 @needs_redis
-def test_parts_of_an_append_only_file_and_compressed_files_are_rejected(server, tmp_path):
+def test_parts_of_an_append_only_file_and_other_formats_are_rejected(server, tmp_path):
     server.save()
-    (tmp_path / "dump.rdb.gz").write_bytes(gzip.compress((tmp_path / "dump.rdb").read_bytes()))
+    (tmp_path / "dump.rdb.xz").write_bytes(lzma.compress((tmp_path / "dump.rdb").read_bytes()))
     # Redis marks the base file with this property. The checksum 0 is always accepted.
     base = b"REDIS0010\xfa\x08aof-base\xc0\x01\xff" + bytes(8)
     (tmp_path / "appendonly.aof.1.base.rdb").write_bytes(base)
@@ -44,9 +45,31 @@ def test_parts_of_an_append_only_file_and_compressed_files_are_rejected(server, 
     with pytest.raises(ClusterError, match=r"lacks the later writes.*import the URL"):
         read(tmp_path / "appendonly.aof.1.base.rdb")
     with pytest.raises(ClusterError, match=r"not an RDB file.*unpack it"):
-        read(tmp_path / "dump.rdb.gz")
+        read(tmp_path / "dump.rdb.xz")
     with pytest.raises(UsageError, match="not a regular file"):
         read(tmp_path)
+
+
+@needs_redis
+def test_dump_that_redis_cli_has_piped_is_read_with_and_without_gzip(server, tmp_path):
+    server.config_set("repl-diskless-sync-delay", 0)
+    command = "redis-cli", "-u", f"redis://{server.address}", "--rdb", "-"
+    data = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout
+    (tmp_path / "piped").write_bytes(data)
+    (tmp_path / "packed").write_bytes(gzip.compress(data))
+
+    assert read(tmp_path / "piped") == read(tmp_path / "packed") == RECORDS
+
+
+def test_damaged_gzip_file_is_rejected(tmp_path):
+    write_file(plain := BytesIO(), RECORDS)
+    data, file = gzip.compress(plain.getvalue()), tmp_path / "dump.rdb.gz"
+    cut = [data[:size] for size in range(2, len(data))]
+
+    for damaged in (*cut, data[:10] + b"\xff" + data[11:], data[:-8] + bytes(8), data + b"more"):
+        file.write_bytes(damaged)
+        with pytest.raises(ClusterError, match="gzip data is damaged"):
+            read(file)
 
 
 @needs_redis
@@ -74,30 +97,6 @@ def test_server_that_requires_a_client_certificate(server, tmp_path):
         read(url, client.ca)
     with pytest.raises(UsageError, match="--source-key"):
         read(url, client.ca, client.cert)
-
-
-class SlowRedis6:
-    """A link to a server that has no `PEXPIRETIME`, needs 5 s for a `DUMP`, and whose keys expire at second 100."""
-
-    def __init__(self):
-        self.now_s, self.commands = 0, []
-
-    def ask(self, name, *_):
-        if name != b"SCAN":
-            raise Rejected("ERR unknown command")
-        return b"0", [b"a", b"b"]
-
-    def send(self, commands):
-        self.commands = [words[0] for words in commands]
-
-    def receive(self):
-        name = self.commands.pop(0)
-        self.now_s += 5 * (name == b"DUMP")
-        return {b"DUMP": encode(b"1"), b"PTTL": 1000 * (100 - self.now_s), b"TIME": [b"%d" % self.now_s, b"0"]}[name]
-
-
-def test_slow_dump_does_not_move_the_expiries_of_an_old_server():
-    assert [record.expires_at_ms for record in sources._database(SlowRedis6(), 0)] == [100_000, 100_000]
 
 
 def test_expiries_within_the_tolerance_are_equal_when_the_key_is_almost_due(monkeypatch):

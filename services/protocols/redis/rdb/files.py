@@ -1,12 +1,24 @@
 """Reads and writes RDB files, one key at a time."""
 
+import re
 from collections.abc import Iterable, Iterator
 from io import BytesIO
 from typing import BinaryIO, NamedTuple
 
+from .dialects import REDIS, Dialect
 from .errors import OtherFormat, RdbError, Skippable
 from .meter import UNMETERED
-from .primitives import BLOCK_BYTES, CHECKSUM_BYTES, REDIS_5, VALKEY_9, FileReader, crc64, length_bytes, time_bytes
+from .primitives import (
+    BLOCK_BYTES,
+    CHECKSUM_BYTES,
+    REDIS_5,
+    VALKEY_9,
+    FileReader,
+    crc64,
+    length_bytes,
+    string_bytes,
+    time_bytes,
+)
 from .reading import read_module_name, reader_of, skip_module_data
 from .values import Value, is_empty
 from .writing import write_value
@@ -18,6 +30,8 @@ from .writing import write_value
 ) = range(243, 256)  # fmt: skip
 _HEADER_BYTES = 9
 _CHECKSUM_SINCE = 5
+#: A server ends a transfer to a replica with a random mark. `redis-cli --rdb -` cannot remove it from its output.
+_END_MARK, _END_MARK_BYTES = re.compile(rb"[0-9a-f]{40}"), 40
 
 
 class Record(NamedTuple):
@@ -36,8 +50,12 @@ class Skipped(NamedTuple):
     what: str
 
 
-def read_file(file: BinaryIO) -> Iterator[Record | Skipped]:
-    """Yields the contents of a file. Raises `RdbError` if it is damaged, but the checksum comes after all records."""
+def read_file(file: BinaryIO, properties: dict[bytes, bytes] | None = None) -> Iterator[Record | Skipped]:
+    """Yields the contents of a file. Raises `RdbError` if it is damaged, but the checksum comes after all records.
+
+    Args:
+        properties: receives the values of those properties of the file whose names it already has.
+    """
     reader = FileReader(file)
     version = _read_header(reader)
     database, expires_at_ms = 0, None
@@ -48,6 +66,13 @@ def read_file(file: BinaryIO) -> Iterator[Record | Skipped]:
             expires_at_ms = 1000 * int.from_bytes(reader.take(4), "little", signed=True)
         elif first == _DATABASE:
             database = reader.length()
+        elif first == _PROPERTY:
+            name, text = reader.string(), reader.string()
+            if (name, text) == (b"aof-base", b"1"):
+                problem = "this is the base of an append-only file, so it lacks the later writes"
+                raise OtherFormat(problem, reader.offset)
+            if properties and name in properties:
+                properties[name] = text
         elif first >= _KEY_METADATA and (what := _skip(reader, first, version)) is not None:
             if what:
                 yield Skipped(database, None, what)
@@ -66,7 +91,7 @@ def read_file(file: BinaryIO) -> Iterator[Record | Skipped]:
     offset, checksum = reader.offset, reader.checksum()
     if version >= _CHECKSUM_SINCE and int.from_bytes(reader.take(CHECKSUM_BYTES), "little") not in (0, checksum):
         raise RdbError("the checksum is wrong", offset)
-    if not reader.is_at_end():
+    if (rest := reader.last_bytes(_END_MARK_BYTES + 1)) and not _END_MARK.fullmatch(rest):
         raise OtherFormat("more data follows the end of the RDB data, as in an append-only file", reader.offset)
 
 
@@ -85,9 +110,6 @@ def _skip(reader: FileReader, first: int, version: int) -> str | None:
             reader.length()
     elif first == _FREQUENCY:
         reader.byte()
-    elif first == _PROPERTY:
-        if (reader.string(), reader.string()) == (b"aof-base", b"1"):
-            raise OtherFormat("this is the base of an append-only file, so it lacks the later writes", reader.offset)
     elif first == _FUNCTIONS:
         reader.string()
         return "a library of functions"
@@ -106,15 +128,13 @@ def _skip(reader: FileReader, first: int, version: int) -> str | None:
 
 
 def write_file(
-    file: BinaryIO, records: Iterable[Record], *, for_valkey: bool = False, plain_streams: bool = False
+    file: BinaryIO, records: Iterable[Record], dialect: Dialect = REDIS, properties: dict[bytes, bytes] | None = None
 ) -> int:
     """Writes a file with the lowest RDB version that holds the records, and returns that version.
 
     Args:
         file: must be seekable, because the version is at its start and is known only at the end.
-        for_valkey: chooses Valkey 9 where it differs from Redis 7.4, mainly for hashes whose fields expire.
-        plain_streams: omits what Redis 7.0 and 7.2 added to streams, so that older servers load the file. That is
-            the counters for a group's lag, and the time of a consumer's last delivery.
+        properties: servers ignore those that they do not know.
     """
     start, block = file.tell(), BytesIO()
     version, database, checksum = REDIS_5, None, 0
@@ -128,16 +148,15 @@ def write_file(
         block.truncate()
 
     block.write(bytes(_HEADER_BYTES))
+    for name, text in (properties or {}).items():
+        block.write(bytes([_PROPERTY]) + string_bytes(name) + string_bytes(text))
     for record in records:
         if record.database != database:
             database = record.database
             block.write(bytes([_DATABASE]) + length_bytes(database))
         if record.expires_at_ms is not None:
             block.write(bytes([_EXPIRY_MS]) + time_bytes(record.expires_at_ms))
-        needed = write_value(
-            block.write, record.key, record.value, UNMETERED, for_valkey=for_valkey, plain_streams=plain_streams
-        )
-        version = max(version, needed)
+        version = max(version, write_value(block.write, record.key, record.value, UNMETERED, dialect))
         if block.tell() >= BLOCK_BYTES:
             flush()
     block.write(bytes([_END]))

@@ -16,6 +16,10 @@ _CHUNK_ELEMENTS = 512
 #: The first byte of an integer -> the number of bytes that follow.
 _LISTPACK_INTEGERS = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_INTEGERS = {0xFE: 1, 0xC0: 2, 0xF0: 3, 0xD0: 4, 0xE0: 8}
+#: The lengths of the strings whose element has the highest size for the width of its back length, such as 16,383.
+#: Servers before Redis 8.8 and Valkey 9.1 put a zero before that back length, and later servers do not. Each kind
+#: crashes on the other form. A string of such a length has no other encoding.
+DISPUTED_LENGTHS = frozenset((1 << bits) - 1 - 5 for bits in (14, 21, 28))
 _DIGITS = [b"%d" % number for number in range(128)]
 
 
@@ -88,10 +92,9 @@ def _listpack_elements(data: bytes) -> Iterator[bytes]:
     _expect(at + 1 == len(data) == _unsigned(data, 0, 4) and _unsigned(data, 4, 2) in (count, _UNKNOWN_COUNT))
 
 
-def _back_length(size: int, for_valkey: bool) -> bytes:
-    """Encodes a size from 128 on. Redis 7.4 puts a zero before the highest size of each width, such as 16,383. Valkey
-    9 and Redis 8.8 do not, and no form suits all of them."""
-    width = ((size if for_valkey else size + 1).bit_length() + 6) // 7
+def _back_length(size: int, is_new: bool) -> bytes:
+    """Encodes a size from 128 on. `is_new` matters only for the strings of `DISPUTED_LENGTHS`."""
+    width = ((size if is_new else size + 1).bit_length() + 6) // 7
     return bytes([size >> 7 * (width - 1 - index) & 0x7F | (0x80 if index else 0) for index in range(width)])
 
 
@@ -141,7 +144,7 @@ def _intset_elements(data: bytes) -> Iterator[bytes]:
         yield _decimal(data, at, width)
 
 
-def listpack_bytes(elements: Sequence[bytes | int], meter: Meter, for_valkey: bool) -> bytes:
+def listpack_bytes(elements: Sequence[bytes | int], meter: Meter, is_new: bool) -> bytes:
     body = bytearray()
     for element in meter.paced(elements):
         if isinstance(element, int):
@@ -156,7 +159,7 @@ def listpack_bytes(elements: Sequence[bytes | int], meter: Meter, for_valkey: bo
         if len(encoded) < 128:
             body.append(len(encoded))
         else:
-            body += _back_length(len(encoded), for_valkey)
+            body += _back_length(len(encoded), is_new)
     count = min(len(elements), _UNKNOWN_COUNT)
     return b"".join(((len(body) + 7).to_bytes(4, "little"), count.to_bytes(2, "little"), body, b"\xff"))
 

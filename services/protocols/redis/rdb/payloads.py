@@ -2,6 +2,7 @@
 
 from io import BytesIO
 
+from .dialects import REDIS, Dialect
 from .errors import WrongFooter
 from .meter import UNMETERED, Meter
 from .primitives import BLOCK_BYTES, CHECKSUM_BYTES, Reader, crc64
@@ -27,10 +28,9 @@ def decode(payload: bytes, meter: Meter = UNMETERED) -> Value:
     return value
 
 
-def encode(value: Value, meter: Meter = UNMETERED, *, for_valkey: bool = False) -> bytes:
-    """`for_valkey` chooses Valkey 9 where it differs from Redis 7.4, mainly for a hash whose fields expire."""
+def encode(value: Value, meter: Meter = UNMETERED, dialect: Dialect = REDIS) -> bytes:
     payload = BytesIO()
-    version = write_value(payload.write, None, value, meter, for_valkey=for_valkey)
+    version = write_value(payload.write, None, value, meter, dialect)
     payload.write(version.to_bytes(_VERSION_BYTES, "little"))
     payload.write(_checksum(memoryview(payload.getvalue()), meter))
     return payload.getvalue()

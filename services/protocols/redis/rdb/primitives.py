@@ -145,8 +145,9 @@ class FileReader(Reader):
         """Returns the checksum of all bytes before the current position."""
         return crc64(memoryview(self._data)[: self._at], self._checksum)
 
-    def is_at_end(self) -> bool:
-        return self._at == self._end and not self._file.read(1)
+    def last_bytes(self, size_max: int) -> bytes:
+        """Returns the bytes after the current position, up to a limit. The reader cannot be used afterwards."""
+        return (self._data[self._at : self._at + size_max] + self._file.read(size_max))[:size_max]
 
     def _load(self, size: int) -> None:
         # A damaged length must not load the rest of a large file.

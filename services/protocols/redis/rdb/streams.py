@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from mufakat_server.services.cache.layouts import ID_BYTES, NEVER_ACTIVE
 
 from .meter import Meter
-from .packed import listpack_bytes, read_listpack
+from .packed import DISPUTED_LENGTHS, listpack_bytes, read_listpack
 from .primitives import Reader, Write, length_bytes, string_bytes, time_bytes
 from .values import ZERO_ID, Consumer, Delivery, Group, Stream
 
@@ -155,9 +155,14 @@ def lowest_revision(stream: Stream, meter: Meter) -> int:
     return revision
 
 
-def write_stream(write: Write, stream: Stream, revision: int, meter: Meter, for_valkey: bool) -> None:
+def has_disputed_string(stream: Stream) -> bool:
+    """Returns True if no encoding of the stream suits all servers."""
+    return any(not DISPUTED_LENGTHS.isdisjoint(map(len, fields)) for fields in stream.entries.values())
+
+
+def write_stream(write: Write, stream: Stream, revision: int, meter: Meter, new_listpacks: bool) -> None:
     nodes = [
-        string_bytes(entries[0][0]) + string_bytes(listpack_bytes(_node_elements(entries), meter, for_valkey))
+        string_bytes(entries[0][0]) + string_bytes(listpack_bytes(_node_elements(entries), meter, new_listpacks))
         for entries in _nodes(stream, meter)
     ]
     write(length_bytes(len(nodes)))

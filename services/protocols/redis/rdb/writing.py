@@ -2,6 +2,7 @@
 
 import struct
 
+from .dialects import Dialect
 from .meter import Meter
 from .primitives import (
     REDIS_5,
@@ -22,9 +23,7 @@ _STREAMS = {1: (b"\x0f", REDIS_5), 2: (b"\x13", REDIS_7_0), 3: (b"\x15", REDIS_7
 _DOUBLE = struct.Struct("<d")
 
 
-def write_value(
-    write: Write, key: bytes | None, value: Value, meter: Meter, *, for_valkey: bool, plain_streams: bool = False
-) -> int:
+def write_value(write: Write, key: bytes | None, value: Value, meter: Meter, dialect: Dialect) -> int:
     """Writes the type byte, the key if there is one, and the value. Returns the RDB version that a reader needs."""
     name = b"" if key is None else string_bytes(key)
     if isinstance(value, bytes):
@@ -32,17 +31,17 @@ def write_value(
         write(b"\x00" + name + length_bytes(len(value)))
         write(value)
     elif isinstance(value, Stream):
-        revision = 1 if plain_streams else lowest_revision(value, meter)
+        revision = 1 if dialect.plain_streams else lowest_revision(value, meter)
         type_byte, version = _STREAMS[revision]
         write(type_byte + name)
-        write_stream(write, value, revision, meter, for_valkey)
+        write_stream(write, value, revision, meter, dialect.new_listpacks)
         return version
     elif isinstance(value, SortedSet):
         write(b"\x05" + name + length_bytes(len(value.scores)))
         for member, score in zip(meter.strings(value.scores), value.scores.values(), strict=True):
             write(string_bytes(member) + _DOUBLE.pack(score))
     elif isinstance(value, Hash):
-        return _write_hash(write, name, value, meter, for_valkey)
+        return _write_hash(write, name, value, meter, dialect.valkey_hashes)
     else:
         write((b"\x01" if isinstance(value, list) else b"\x02") + name + length_bytes(len(value)))
         for element in meter.strings(value):

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from mufakat_server.services.protocols.redis.rdb import files, primitives
+from mufakat_server.services.protocols.redis.rdb.dialects import Dialect
 from mufakat_server.services.protocols.redis.rdb.errors import RdbError
 from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped, read_file, write_file
 from mufakat_server.services.protocols.redis.rdb.payloads import decode
@@ -38,7 +39,7 @@ def values_in(server):
 
 
 def written(records, **options):
-    write_file(file := BytesIO(), records, **options)
+    write_file(file := BytesIO(), records, Dialect(**options))
     return file.getvalue()
 
 
@@ -98,7 +99,7 @@ def test_a_file_holds_its_records_exactly(seed, block_bytes, monkeypatch):
     for module in (files, primitives):
         monkeypatch.setattr(module, "BLOCK_BYTES", block_bytes)
     records = random_records(seed)
-    assert read(written(records)) == records == read(written(records, for_valkey=True), Pipe)
+    assert read(written(records)) == records == read(written(records, valkey_hashes=True), Pipe)
 
 
 def test_a_file_has_the_lowest_version_that_holds_its_records():
@@ -107,9 +108,9 @@ def test_a_file_has_the_lowest_version_that_holds_its_records():
     def header(key, **options):
         return written([Record(0, key, values[key]), Record(0, b"last", b"")], **options)[:9]
 
-    assert written([])[:9] == header(b"plain stream") == header(b"hash", for_valkey=True) == b"REDIS0009"
+    assert written([])[:9] == header(b"plain stream") == header(b"hash", valkey_hashes=True) == b"REDIS0009"
     assert (header(b"stream"), header(b"stream", plain_streams=True)) == (b"REDIS0011", b"REDIS0009")
-    assert (header(b"timed hash"), header(b"timed hash", for_valkey=True)) == (b"REDIS0012", b"VALKEY080")
+    assert (header(b"timed hash"), header(b"timed hash", valkey_hashes=True)) == (b"REDIS0012", b"VALKEY080")
 
 
 @pytest.mark.parametrize("kind", [BytesIO, Pipe])
@@ -123,6 +124,17 @@ def test_a_truncated_or_extended_file_is_rejected(kind):
         read(data + b"*1\r\n", kind)
     with pytest.raises(RdbError, match="not an RDB file"):
         read(b"*1\r\n$4\r\nPING\r\n", kind)
+
+
+@pytest.mark.parametrize("block_bytes", [7, 1 << 20])
+def test_only_the_end_mark_of_a_transfer_may_follow_the_checksum(block_bytes, monkeypatch):
+    monkeypatch.setattr(primitives, "BLOCK_BYTES", block_bytes)
+    records, mark = [Record(0, b"key", b"value")], b"0123456789abcdef0123" * 2
+
+    assert read(written(records) + mark) == records
+    for rest in (mark[1:], mark + b"0", mark + b"*1\r\n", b"*1\r\n$4\r\nPING\r\n".ljust(40)):
+        with pytest.raises(RdbError, match="more data follows"):
+            read(written(records) + rest)
 
 
 @seeds(1, 50)
@@ -144,7 +156,7 @@ def test_a_damaged_file_is_rejected(server, seed):
     ],
 )
 def test_a_real_server_loads_our_file(program, source, tmp_path):
-    # Later servers cannot read the largest entry; see `packed._back_length`.
+    # Later servers cannot read the largest entry; see `packed.DISPUTED_LENGTHS`.
     values = values_in(source)
     values[b"stream"].entries.popitem()
     if program == REDIS_7_4:

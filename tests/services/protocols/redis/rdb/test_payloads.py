@@ -7,6 +7,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.protocols.redis.rdb.dialects import Dialect
 from mufakat_server.services.protocols.redis.rdb.errors import RdbError, Unsupported, WrongFooter
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
 from mufakat_server.services.protocols.redis.rdb.primitives import crc64
@@ -43,7 +44,8 @@ def test_a_payload_holds_its_value_exactly(seed):
     values = random_values(seed)
     assert [*map(type_name, values)] == ["string", "list", "set", "zset", "hash", "hash", "stream"]
     for value in values:
-        assert decode(encode(value)) == value == decode(encode(value, for_valkey=True))
+        assert decode(encode(value)) == value
+        assert decode(encode(value, dialect=Dialect(valkey_hashes=True, new_listpacks=True))) == value
 
 
 @seeds(10, 100)

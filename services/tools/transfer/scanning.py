@@ -1,0 +1,220 @@
+"""Reads all data of a running server with `SCAN` and `DUMP`, and notices signs of data that it could not read.
+
+Hosted servers, proxies and other implementations lack some commands and parts of `INFO`. A missing reply never counts
+as proof that there is no data.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from mufakat_server.common.clock import wall_us
+from mufakat_server.services.protocols.redis.rdb.errors import RdbError, Unsupported
+from mufakat_server.services.protocols.redis.rdb.files import Record, Skipped
+from mufakat_server.services.protocols.redis.rdb.payloads import decode
+from mufakat_server.services.tools.launcher.errors import ClusterError
+
+from .link import Link, Rejected, Words
+from .wording import counted
+
+#: The number of keys per pipeline adapts, so that the server buffers about `PAGE_BYTES` of replies.
+PAGE_KEYS_MIN, PAGE_KEYS_MAX, PAGE_BYTES = 4, 1_000, 4 << 20
+#: A larger difference between the clocks of the source and of this host is reported.
+SKEW_SECONDS_MAX = 5
+#: By default, a primary pings its replicas every 10 s. A replica calls a silent link down only after 60 s.
+PRIMARY_SILENCE_SECONDS_MAX = 15
+#: Maximum number of databases that are tried if `INFO` lists none.
+PROBED_DATABASES_MAX = 1_024
+#: The replies of `PTTL` and `PEXPIRETIME` that are not times.
+_NO_EXPIRY, _NO_KEY = -1, -2
+
+
+def info_of(link: Link, *section: bytes) -> dict[str, str]:
+    lines = link.ask(b"INFO", *section).decode("utf-8", "replace").splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def time_ms_of(link: Link) -> int | None:
+    """Returns the Unix time of the server, or None if it rejects `TIME`."""
+    reply = _optional(link, b"TIME")
+    return None if reply is None else _time_ms(reply)
+
+
+class Scan:
+    """One pass over a server. The link must be new, because a server without `SELECT` is read in database 0."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        #: The reasons to believe that data is missing. The list is complete when `records` has ended.
+        self.warnings: list[str] = []
+        self.fraction = 0.0
+        self._expiry_command = b"PTTL" if _optional(link, b"PEXPIRETIME", b"") is None else b"PEXPIRETIME"
+        self._has_clock = time_ms_of(link) is not None
+
+    def records(self) -> Iterator[Record | Skipped]:
+        if self._has_functions():
+            yield Skipped(0, None, "a library of functions")
+        keyspace = self._keyspace()
+        total = max(1, sum(each.get("keys", 0) for each in keyspace.values()))
+        permanent: dict[int, int] = {}
+        count = overdue = 0
+        for database in self._selected_databases(sorted(keyspace)):
+            permanent[database] = 0
+            for page in self._pages(database):
+                past_ms = wall_us() // 1000 - 1000 * SKEW_SECONDS_MAX
+                expiries_ms = [each.expires_at_ms for each in page if isinstance(each, Record) and each.expires_at_ms]
+                permanent[database] += len(page) - len(expiries_ms)
+                overdue += sum(each < past_ms for each in expiries_ms)
+                count += len(page)
+                self.fraction = min(1.0, count / total)
+                yield from page
+        if overdue:
+            self.warnings.append(
+                f"The source serves {counted(overdue)} whose expiry has passed on this host. Such keys are not "
+                "copied. Correct the clocks, then repeat the command."
+            )
+        self._check_counts(permanent)
+        self._check_role()
+
+    def _has_functions(self) -> bool:
+        # `INFO` comes first, because a user who may only read keys cannot run `FUNCTION LIST`.
+        if (count := info_of(self._link).get("number_of_libraries")) is not None:
+            return count != "0"
+        try:
+            return bool(self._link.ask(b"FUNCTION", b"LIST"))
+        except Rejected as error:
+            # Any other error means that the server has no functions, like Redis 6.
+            if error.code == "NOPERM":
+                self.warnings.append("The source may have functions. To find out, add the ACL rule +function|list.")
+            return False
+
+    def _keyspace(self) -> dict[int, dict[str, int]]:
+        """Returns the counters of each database that `INFO` lists. Garnet lists them only if the section is named."""
+        try:
+            info = info_of(self._link, b"keyspace")
+        except Rejected:
+            info = info_of(self._link)
+        return {
+            int(name[2:]): {counter: int(number) for counter, number in re.findall(r"(\w+)=(\d+)", text)}
+            for name, text in info.items()
+            if re.fullmatch(r"db\d+", name)
+        }
+
+    def _selected_databases(self, listed: list[int]) -> Iterator[int]:
+        """Yields the number of each database that may have keys, while the link is in that database."""
+        yield 0
+        for database in [each for each in listed if each] if listed else self._probed_databases():
+            try:
+                self._link.ask(b"SELECT", b"%d" % database)
+            except Rejected as error:
+                if error.code == "NOPERM":
+                    raise
+                raise ClusterError(
+                    f"The source has keys in database {database}, but rejects SELECT. Import its RDB file instead."
+                ) from error
+            yield database
+
+    def _probed_databases(self) -> range:
+        for database in range(1, PROBED_DATABASES_MAX + 1):
+            try:
+                self._link.ask(b"SELECT", b"%d" % database)
+            except Rejected as error:
+                if error.code == "NOPERM":
+                    self.warnings.append(
+                        f"INFO lists no database, and the user may not select database {database}. It may have keys. "
+                        "To find out, add the ACL rule +select."
+                    )
+                return range(1, database)
+        # Some servers accept every number and stay in one database, whose keys would be copied many times.
+        self.warnings.append("INFO lists no database, and SELECT accepts every number. Only database 0 was read.")
+        return range(0)
+
+    def _pages(self, database: int) -> Iterator[list[Record | Skipped]]:
+        # `SCAN` may return a key twice.
+        seen: set[bytes] = set()
+        cursor, count = b"", PAGE_KEYS_MIN
+        while cursor != b"0":
+            cursor, keys = self._link.ask(b"SCAN", cursor or b"0", b"COUNT", b"%d" % count)
+            keys = [key for key in dict.fromkeys(keys) if key not in seen]
+            seen.update(keys)
+            payloads, expiries_ms = self._dumps(keys)
+            rows = zip(keys, payloads, expiries_ms, strict=True)
+            # A key may have been removed since the scan.
+            yield [_record(database, key, payload, ms) for key, payload, ms in rows if ms != _NO_KEY]
+            size = sum(len(payload or b"") for payload in payloads)
+            count = max(PAGE_KEYS_MIN, min(PAGE_KEYS_MAX, 2 * count, count * PAGE_BYTES // (size or 1)))
+
+    def _dumps(self, keys: list[bytes]) -> tuple[list[bytes | None], list[int]]:
+        """Returns the payloads of the keys, and their expiries as `PEXPIRETIME` would report them."""
+        is_relative = self._expiry_command == b"PTTL"
+        # Each key needs its own time, because a large `DUMP` delays the rest of a pipeline.
+        clock = [(b"TIME",)] if is_relative and self._has_clock else []
+        commands = [words for key in keys for words in ((b"DUMP", key), (self._expiry_command, key), *clock)]
+        replies, step = self._ask_all(commands), 2 + len(clock)
+        payloads, expiries_ms = replies[::step], replies[1::step]
+        if not is_relative:
+            return payloads, expiries_ms
+        if clock:
+            times_ms = [*map(_time_ms, replies[2::step])]
+        else:
+            # The clock of this host fits only a pipeline that no `DUMP` delays.
+            expiries_ms = self._ask_all([(b"PTTL", key) for key in keys])
+            times_ms = [wall_us() // 1000] * len(keys)
+        return payloads, [ms if ms < 0 else now_ms + ms for ms, now_ms in zip(expiries_ms, times_ms, strict=True)]
+
+    def _ask_all(self, commands: Sequence[Words]) -> list[Any]:
+        self._link.send(commands)
+        replies = [self._link.receive() for _ in commands]
+        for reply in replies:
+            if isinstance(reply, Rejected):
+                raise reply
+        return replies
+
+    def _check_counts(self, permanent: dict[int, int]) -> None:
+        """Compares only keys without an expiry, because `INFO` also counts expired keys until they are freed."""
+        for database, counters in self._keyspace().items():
+            expected = counters.get("keys", 0) - counters.get("expires", 0)
+            if (found := permanent.get(database, 0)) < expected:
+                self.warnings.append(
+                    f"INFO counts {counted(expected)} without an expiry in database {database}, but SCAN found "
+                    f"{found:,}. Stop all writers. If the source is a proxy, import the servers behind it."
+                )
+
+    def _check_role(self) -> None:
+        info = info_of(self._link)
+        silence_seconds = int(info.get("master_last_io_seconds_ago", 0))
+        if info.get("master_link_status", "up") != "up" or silence_seconds > PRIMARY_SILENCE_SECONDS_MAX:
+            self.warnings.append(
+                "The source is a replica without contact to its primary, so it may lack later writes. If the primary "
+                "still exists, import it with --replace."
+            )
+        if info.get("cluster_enabled") == "1":
+            lines = (_optional(self._link, b"CLUSTER", b"INFO") or b"").split()
+            # A node that has just started reports the size 1 in any cluster.
+            if not {b"cluster_state:ok", b"cluster_size:1"} <= {*lines}:
+                self.warnings.append(
+                    "The source has only the keys of its own slots in a Redis Cluster. Import each primary."
+                )
+
+
+def _optional(link: Link, *words: bytes) -> Any:
+    """Returns the reply to a command, or None if the server rejects it."""
+    with suppress(Rejected):
+        return link.ask(*words)
+    return None
+
+
+def _time_ms(reply: list[bytes]) -> int:
+    return int(reply[0]) * 1000 + int(reply[1]) // 1000
+
+
+def _record(database: int, key: bytes, payload: bytes | None, expiry_ms: int) -> Record | Skipped:
+    if payload is None:
+        return Skipped(database, key, "a value that DUMP does not return")
+    try:
+        return Record(database, key, decode(payload), None if expiry_ms == _NO_EXPIRY else expiry_ms)
+    except Unsupported as error:
+        return Skipped(database, key, error.reason)
+    except RdbError as error:
+        return Skipped(database, key, f"a value that cannot be read ({error.reason})")
