@@ -133,13 +133,62 @@ async def test_argument_does_not_occupy_the_key_of_other_data(other, shop, key):
     assert ["reader", 1] == [await role(key), await other.cache().incr(key)]
 
 
-@pytest.mark.parametrize("method", ["get_or_set", "put"])
-async def test_function_that_stores_the_plain_key_is_cached(other, shop, key, method):
-    argument = shop.gross if method == "get_or_set" else 101
-    shop.during["net"] = lambda: getattr(other.cache(), method)(key, argument)
+async def test_function_that_fills_the_plain_key_is_cached(other, shop, key):
+    shop.during["net"] = lambda: other.cache().get_or_set(key, shop.gross)
 
     assert [(100, 101)] * 2 == [await shop.both(key), await shop.both(key)]
     assert [101, {"net": 1, "gross": 1}] == [await other.cache().get(key), shop.calls]
+
+
+WRITES = {
+    "put": lambda cache, key: cache.put(key, 200),
+    "put_many": lambda cache, key: cache.put_many({key: 200}),
+    "commit": lambda cache, key: cache.commit({key: 200}),
+    "incr": lambda cache, key: cache.incr(key),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+async def test_values_that_were_computed_before_the_writes_of_another_task_are_not_cached(other, key, write):
+    prices, has_read = [100], asyncio.Queue()
+
+    @other.cache().cached(key="{id}", required=True)
+    async def load(id):
+        price = prices[-1]
+        if len(prices) < 3:
+            has_read.put_nowait(None)
+            await has_read.join()
+        return price
+
+    async def change_twice():
+        for price in (200, 300):
+            await has_read.get()
+            prices.append(price)
+            await WRITES[write](other.cache(), key)
+            has_read.task_done()
+
+    async with asyncio.timeout(PATIENCE_SECONDS):
+        await asyncio.gather(load(key), change_twice())
+    assert 300 == await load(key)
+
+
+@pytest.mark.parametrize("write", WRITES)
+async def test_function_that_always_writes_the_plain_key_is_cached_by_its_second_run(other, key, write):
+    runs = []
+
+    @other.cache().cached(key="{id}", required=True)
+    async def load(id):
+        runs.append(await WRITES[write](other.cache(), id))
+        return len(runs)
+
+    assert [2, 2] == [await load(key), await load(key)]
+
+
+def test_blocking_function_that_always_writes_the_plain_key_is_cached(node, key, long_breaker_timeouts):
+    with mufakat.sync.connect(node) as client:
+        load = client.cache().cached(key="{id}", required=True)(lambda id: client.cache().incr(id))
+
+        assert [2, 2] == [load(key), load(key)]
 
 
 async def test_ttl_and_tags_of_one_function_do_not_affect_another(other, shop, key):

@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 from ._arguments import seconds, several, text
 from ._caching.filling import Filling
 from ._caching.key_templates import CallKey, KeyTemplate
+from ._caching.source_keys import note_write, running
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
 from ._values import as_type, batches, computed, returned_by
@@ -105,7 +106,7 @@ class Cache:
             VersionMismatch: the current version differs from `if_version`.
             ValueError: the value contains NaN or infinity.
         """
-        body = {"key": self._name(key), "val": value, **_option_fields(ttl, tags)}
+        body = {"key": self._written(key), "val": value, **_option_fields(ttl, tags)}
         if if_version is not None:
             body["if_version"] = if_version
         return int((await self._ask("cache.put", body))["version"])
@@ -115,7 +116,7 @@ class Cache:
     ) -> None:
         """Writes several values. Each batch of up to 1,000 values or 512 KiB is written atomically."""
         common = _option_fields(ttl, tags)
-        items = ({"key": self._name(key), "val": value, **common} for key, value in values.items())
+        items = ({"key": self._written(key), "val": value, **common} for key, value in values.items())
         for batch in batches(items):
             await self._ask("cache.mput", {"items": batch})
 
@@ -141,7 +142,7 @@ class Cache:
         """
         common = _option_fields(ttl, tags)
         body = {
-            "items": [{"key": self._name(key), "val": value, **common} for key, value in (values or {}).items()],
+            "items": [{"key": self._written(key), "val": value, **common} for key, value in (values or {}).items()],
             "delete": [self._name(key) for key in several(delete, "delete")],
             "if_versions": {self._name(key): version for key, version in (if_versions or {}).items()},
         }
@@ -164,7 +165,7 @@ class Cache:
 
     async def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
         """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
-        body = {"key": self._name(key), "by": by, **_option_fields(ttl, ())}
+        body = {"key": self._written(key), "by": by, **_option_fields(ttl, ())}
         return int((await self._ask("cache.incr", body))["value"])
 
     async def invalidate(self, tag: str) -> int:
@@ -223,7 +224,7 @@ class Cache:
             lease=seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX),
             put_fields=_option_fields(ttl, tags),
             required=required,
-            key_tag=key.tag,
+            source=key.source,
         )
         return await filling.value()
 
@@ -268,7 +269,8 @@ class Cache:
                 name = template.key_of(args, options)
                 if name is None:
                     return cast(Value, computed(await function(*args, **options), kind).value)
-                return await self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
+                with running(name.source):
+                    return await self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
 
             return call
 
@@ -298,6 +300,11 @@ class Cache:
 
     def _name(self, key: str) -> str:
         return self._prefix + text(key, "key")
+
+    def _written(self, key: str) -> str:
+        """Works like `_name`, for a key that is about to be written."""
+        note_write(name := self._name(key))
+        return name
 
     async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
         return await self._client.calls.ask(operation, body, changes=changes)

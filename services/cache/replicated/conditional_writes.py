@@ -38,7 +38,7 @@ from .line import Line, Removed, Written
 from .precomputed import Precomputed
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied
-from .tables.key_tags import KEY_TAGS_SINCE, key_tag
+from .tables.key_tags import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE, WRITES, key_tag
 from .tables.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 
 #: Event topic: `(log index, result)` of a conditional write that had no effect.
@@ -238,11 +238,12 @@ class ConditionalWriteStore(SweepingStore):
         if context.version < KEY_TAGS_SINCE:
             return set()
         keys = {key_tag(key): key for key in deleted}
-        # Only a deletion rejects a running computation. A write may come from that computation itself.
-        for tag in keys:
-            if tag in self._fill_leases.announced:
-                self._fill_leases.on_invalidated(tag, context.index)
-        keys.update({key_tag(key): key for key in written})
+        written_keys = {key_tag(key): key for key in written}
+        writes = [WRITES + tag for tag in written_keys] if context.version >= ANNOUNCED_WRITES_SINCE else []
+        for name in (*keys, *writes):
+            if name in self._fill_leases.announced:
+                self._fill_leases.on_invalidated(name, context.index)
+        keys |= written_keys
         tags = [tag for tag in keys if self._tags.keys_of(tag)]
         if not tags:
             return set()

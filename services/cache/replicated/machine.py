@@ -134,7 +134,7 @@ class CacheMachine(LargeCommitStore):
         if refusal := self._refusal(context, (command.key,), (written,)):
             return refusal
         # A fill only caches existing data, so the values that depend on the key stay valid.
-        if self._tags.may_have_key_tags and command.lease is None:
+        if (self._tags.may_have_key_tags or self._fill_leases.announced) and command.lease is None:
             self._invalidate_key_tags(context, [command.key])
         self._write(context, (written,), command.node)
         if self._is_over():
@@ -153,7 +153,7 @@ class CacheMachine(LargeCommitStore):
             written.append(Written(item[0], item[1], tags, expires_at, None, category, False))
         if refusal := self._refusal(context, map(itemgetter(0), items), written):
             return refusal
-        if self._tags.may_have_key_tags:
+        if self._tags.may_have_key_tags or self._fill_leases.announced:
             self._invalidate_key_tags(context, [item[0] for item in items])
         self._write(context, written, command.node)
         if self._is_over():
@@ -176,7 +176,7 @@ class CacheMachine(LargeCommitStore):
         written = Written(command.key, b"%d" % number, tags, expires_at, date_ms, category, False)
         if refusal := self._refusal(context, (command.key,), (written,)):
             return refusal
-        if self._tags.may_have_key_tags:
+        if self._tags.may_have_key_tags or self._fill_leases.announced:
             self._invalidate_key_tags(context, [command.key])
         self._write(context, (written,), command.node)
         if self._is_over():

@@ -13,10 +13,10 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.expiry_and_invalidation import INVALIDATED_TOPIC, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.tables.fill_leases import INVALIDATED_MAX
-from mufakat_server.services.cache.replicated.tables.key_tags import KEY_TAGS_SINCE, key_tag
+from mufakat_server.services.cache.replicated.tables.key_tags import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE, key_tag
 from tests.services.cache.tools import Log, lines_of, observable
 
-TAGS = (key_tag("7"),)
+TAGS, WRITES_SINCE = (key_tag("7"),), ANNOUNCED_WRITES_SINCE
 
 
 def deletion(keys):
@@ -76,6 +76,24 @@ def test_only_a_deletion_of_the_announced_key_rejects_a_fill(command):
         log.apply(deletion(range(first, first + KEYS_MAX)))
 
     assert (command == Delete("8")) == log.apply(Put("a", b"1", "node1", tags=TAGS, lease=lease))["ok"]
+    assert not log.machine._fill_leases.announced
+
+
+@pytest.mark.parametrize("command", CHANGES[2:])
+@pytest.mark.parametrize(
+    ("marker", "version", "is_stored"),
+    [("writes:", WRITES_SINCE, False), ("writes:", WRITES_SINCE - 1, True), ("", WRITES_SINCE, True)],
+    ids=["announced", "old log", "not announced"],
+)
+def test_write_rejects_a_fill_that_has_announced_writes(command, marker, version, is_stored):
+    log = Log()
+    lease = log.apply(Fill("a", "node1", 1000, "boot", f"request{marker}{TAGS[0]}"))["lease"]
+    context = log.entry()
+    context.version = version
+    log.machine.apply(context, command)
+    log = log.restored()
+
+    assert is_stored == log.apply(Put("a", b"1", "node1", tags=TAGS, lease=lease))["ok"]
     assert not log.machine._fill_leases.announced
 
 

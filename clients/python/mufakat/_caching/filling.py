@@ -33,6 +33,7 @@ from .._connection.calls import now_s
 from .._values import as_type, computed
 from ..errors import MufakatError, OutcomeUnknown, Refused, VersionMismatch
 from ..locks import DRIFT_SHARE
+from .source_keys import SourceKey
 
 #: Duration of one long poll for a value that another caller is computing.
 WAIT_SECONDS = 10.0
@@ -66,7 +67,7 @@ class Filling(Generic[Value]):
         lease: seconds that `load` may take.
         put_fields: further fields of the `cache.put` request.
         required: raise an error if the cache is unavailable.
-        key_tag: an extra tag for the value; see `_cached_keys`.
+        source: the key whose changes invalidate the value; see `key_templates`.
     """
 
     def __init__(
@@ -79,7 +80,7 @@ class Filling(Generic[Value]):
         lease: float,
         put_fields: Mapping[str, Any],
         required: bool,
-        key_tag: str | None = None,
+        source: SourceKey | None = None,
     ) -> None:
         self._client = client
         # Read `calls` before `cache_breaker`. In a new event loop, reading `calls` creates a new circuit breaker.
@@ -91,7 +92,7 @@ class Filling(Generic[Value]):
         self._lease_seconds = lease
         self._put_fields = put_fields
         self._is_required = required
-        self._key_tag = key_tag
+        self._source = source
 
     async def value(self) -> Value:
         """Returns the cached or computed value. `Cache.get_or_set` lists the errors."""
@@ -139,8 +140,8 @@ class Filling(Generic[Value]):
 
     async def _read(self, wait: float) -> dict[str, Any]:
         """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
-        # The suffix announces the key tag, so that the cluster remembers a deletion during the computation.
-        key = token_hex(16) + (self._key_tag or "")
+        # The suffix makes the cluster remember a change of the source key during the computation.
+        key = token_hex(16) + ("" if self._source is None else self._source.announcement)
         body = {"key": self._name, "wait": wait, "lease_ttl": self._lease_seconds}
         undo = partial(self._undo, key)
         try:
@@ -223,9 +224,9 @@ class Filling(Generic[Value]):
 
     async def _store(self, body: Mapping[str, Any]) -> None:
         """Sends the put. Omits the key tag if the limit of tags or the token's prefixes forbid it."""
-        if self._key_tag is not None:
+        if self._source is not None:
             try:
-                await self._calls.ask("cache.put", {**body, "tags": [*body.get("tags", ()), self._key_tag]})
+                await self._calls.ask("cache.put", {**body, "tags": [*body.get("tags", ()), self._source.tag]})
             except Refused as error:
                 if error.reason not in ("bad_request", "forbidden"):
                     raise

@@ -19,6 +19,8 @@ from string import Formatter
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
+from .source_keys import SourceKey
+
 #: A generated key that is longer than this is replaced by its hash, to stay within the cluster's key length limit.
 GENERATED_CHARACTERS_MAX = 200
 
@@ -29,8 +31,8 @@ class CallKey(NamedTuple):
     """The cache key of one call, without the prefix."""
 
     name: str
-    #: The key tag of the formatted template, if `name` is a generated key.
-    tag: str | None = None
+    #: The formatted template, if `name` is a generated key.
+    source: SourceKey | None = None
 
 
 class _Placeholder(NamedTuple):
@@ -87,7 +89,7 @@ class KeyTemplate:
             texts = ",".join(each.typed_text(bound.arguments) for each in self._placeholders)
             key = f"{self._function_name}({texts})"
             name = key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
-            return CallKey(name, f"mufakat:key:{_digest(plain)[:32]}")
+            return CallKey(name, SourceKey(plain))
         # Do not cache a call with the string "None" as an argument: its key would equal the key for the value None.
         # Do not give it another key either: code that builds the key from the template could not delete that entry.
         if any(each.looks_like_none(bound.arguments) for each in self._placeholders):

@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 from .. import caches
 from .._arguments import several
 from .._caching.key_templates import CallKey, KeyTemplate
+from .._caching.source_keys import running
 from .._threads import Portal
 from .._values import computed, returned_by
 from ..caches import LEASE_SECONDS, Change, check_kept
@@ -133,7 +134,8 @@ class Cache:
                 name = template.key_of(args, options)
                 if name is None:
                     return cast(Value, computed(function(*args, **options), kind).value)
-                return self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
+                with running(name.source):
+                    return self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
 
             return call
 

@@ -14,7 +14,7 @@ Times are cluster time, from the Raft log. A token is the log index of the entry
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain
 from typing import Any
 
@@ -23,7 +23,7 @@ import msgspec
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .deadlines import Deadlines, sweep_time_ms
-from .key_tags import announced_tag
+from .key_tags import announced_names
 
 #: A client may retry its request at other nodes. Up to this many extra nodes get the same lease; any more must wait.
 EXTRA_GRANTS_MAX = 16
@@ -76,7 +76,7 @@ class FillLeases:
         self.deadlines = Deadlines()
         #: What the leases count in addition to their number, because of long keys.
         self.extra_weight = 0
-        #: Key tag -> number of leases that have announced it.
+        #: Each of the `announced_names` -> number of leases that have announced it.
         self.announced: Counter[str] = Counter()
         #: Tag -> log index of its last invalidation, lowest index first. Kept only while an older lease exists.
         self._invalidated: OrderedDict[str, int] = OrderedDict()
@@ -102,8 +102,8 @@ class FillLeases:
         self.by_key[lease.key] = lease
         self.extra_weight += text_bytes(lease.key) // KEY_BYTES_PER_WEIGHT
         self.deadlines.add(lease.key, lease.sweep_at, lease.token)
-        if tag := announced_tag(lease.claim):
-            self.announced[tag] += 1
+        for name in announced_names(lease.claim):
+            self.announced[name] += 1
 
     def grant_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
         """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
@@ -135,18 +135,21 @@ class FillLeases:
             return False
         self.extra_weight -= text_bytes(key) // KEY_BYTES_PER_WEIGHT
         self.deadlines.remove(key, lease.sweep_at, lease.token)
-        if tag := announced_tag(lease.claim):
-            self.announced[tag] -= 1
-            if not self.announced[tag]:
-                del self.announced[tag]
+        for name in announced_names(lease.claim):
+            self.announced[name] -= 1
+            if not self.announced[name]:
+                del self.announced[name]
         self._forget_invalidated()
         return True
 
-    def may_fill(self, key: str, token: int, tags: Iterable[str], time_ms: int) -> bool:
+    def may_fill(self, key: str, token: int, tags: tuple[str, ...], time_ms: int) -> bool:
         """Returns whether a value with `tags` that was computed under the lease `token` may be stored."""
         lease = self.of(key, time_ms)
         if lease is None or lease.token != token:
             return False
+        match announced_names(lease.claim):
+            case (key_tag, written) if key_tag in tags and self._invalidated.get(written, 0) > token:
+                return False
         return all(max(self._forgotten_index, self._invalidated.get(tag, 0)) < token for tag in tags)
 
     def on_invalidated(self, tag: str, index: int) -> None:

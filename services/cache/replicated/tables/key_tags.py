@@ -10,13 +10,19 @@ KEY_TAGS_SINCE = 9
 KEY_TAG_PREFIX = "mufakat:key:"
 #: A key tag contains a hash, because the prefix and a long key together would exceed the length of a name.
 HASH_DIGITS = 32
+#: A deletion of the key rejects a running fill that has announced the key tag. With this text before the tag, a write
+#: rejects it too, from the log version `ANNOUNCED_WRITES_SINCE` on. Without it, the fill itself may write the key.
+WRITES, ANNOUNCED_WRITES_SINCE = "writes:", 10
 
 
 def key_tag(key: str) -> str:
     return KEY_TAG_PREFIX + sha256(key.encode()).hexdigest()[:HASH_DIGITS]
 
 
-def announced_tag(claim: str) -> str | None:
-    """Returns the key tag at the end of a fill lease's `Idempotency-Key`, or None."""
+def announced_names(claim: str) -> tuple[str, ...]:
+    """Returns what the end of a fill lease's `Idempotency-Key` announces: nothing, a key tag, or a key tag and its
+    name for writes."""
     tag = claim[-len(KEY_TAG_PREFIX) - HASH_DIGITS :]
-    return tag if tag.startswith(KEY_TAG_PREFIX) else None
+    if not tag.startswith(KEY_TAG_PREFIX):
+        return ()
+    return (tag, WRITES + tag) if claim.endswith(WRITES + tag) else (tag,)
