@@ -234,6 +234,28 @@ def test_a_large_commit_runs_again_if_there_was_no_room_for_one_of_its_parts(wor
     assert world.run(run()) == [len(elements), elements]
 
 
+@pytest.mark.parametrize(("copies", "fits"), [(9, True), (11, False), (2600, False)])
+def test_no_part_of_a_large_commit_is_logged_if_it_cannot_fit(world, copies, fits):
+    """A snapshot would contain every staged copy of the list in full."""
+    leader, origin, third = roles(world)
+    copy_all = "redis.call('nap', 0) for i = 1, ARGV[1] do redis.call('copy', 'template', i) end return 'done'"
+    staged = []
+
+    def note_staged(_):
+        staged.append(store_of(leader).large is not None and bool(store_of(leader).large.changes))
+
+    async def run():
+        client = await connect(origin)
+        await post(world, leader, "/admin/limits", group="cache", limits={"bytes_max": 1 << 20})
+        await client("RPUSH", "template", *["x" * 1000] * 50)
+        world.loop.after_round = note_staged
+        reply = await client("EVAL", copy_all, 0, copies)
+        return reply[:3], await (await connect(third)).together(("SET", 0, "free"), ("DBSIZE",))
+
+    assert world.run(run()) == ((b"don", ["OK", 2 + copies]) if fits else ("OOM", ["OK", 2]))
+    assert any(staged) == fits
+
+
 def test_a_script_that_lists_an_invalid_pattern_does_not_disturb_other_writes(world):
     _, origin, third = roles(world)
 

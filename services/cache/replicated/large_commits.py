@@ -12,7 +12,7 @@ Other commands run between these entries. The leader holds back those that use t
 commands.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 
+from .admission import Admission, Growth
 from .collection import Collection
 from .commands import CONTINUED, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
 from .conditional_writes import ConditionalWriteStore, apply_edit, mismatch, version_of
@@ -58,6 +59,21 @@ class LargeCommitStore(ConditionalWriteStore):
             if with_tags:
                 yield tag_name(key_tag(name))
         yield from (name for name in read if (line := self._row(name)) and not self.is_live(line, time_ms))
+
+    def add_expected_growth(
+        self, growth: Growth, part: StagePart, edited: Mapping[str, Collection], context: ApplyContext
+    ) -> None:
+        """Adds to `growth` what applying the part would add. `edited` has the results of its edits."""
+        find = partial(self.line_at, time_ms=context.time_ms)
+        rows = {key: find(key) for key, *_ in part.changes}
+        self._add_growth(growth, rows, self._resolve(context, part, rows, edited, find, context.time_ms)[0])
+
+    def expected_refusal(self, growth: Growth, purpose: int) -> dict[str, Any] | None:
+        """Returns the result with which a decision would reject this growth now, or None."""
+        # `refusal` records the usage. Only an entry may change that record, because it is replicated.
+        admission = Admission(self._lines.usage)
+        admission.lowest = dict(self._admission.lowest)
+        return admission.refusal(self.policy, self._limit, growth, purpose, self._tags.live_count, None)
 
     def _begin_large(self, context: ApplyContext, command: BeginLarge) -> dict[str, Any]:
         self._discard_undecided()

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from mufakat_server.common.wire import pack_known
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.admission import Growth
 from mufakat_server.services.cache.replicated.collection import Splice, size_of
 from mufakat_server.services.cache.replicated.commands import (
     CONTINUED,
@@ -13,15 +15,20 @@ from mufakat_server.services.cache.replicated.commands import (
     Edit,
     StagePart,
 )
+from mufakat_server.services.cache.replicated.large_commits import LargeCommitStore
 
 from ..resp.expiry_options import StoredTtl
+from ..staging.changes import StagedChanges
 from ..staging.drafts import Draft
+from ..staging.pacing import chunks
 from ..staging.types import StagedChange
 from .batch import Batch
 
 #: The weight of a part is its size plus these amounts for the work of applying it. A part takes about 10 ms.
 PART_WEIGHT = 512 << 10
 VERSION_WEIGHT, CHANGE_WEIGHT, SPLICE_WEIGHT, ELEMENT_WEIGHT = 100, 400, 500, 40
+#: The steps of about 0.1 us for measuring one change.
+GROWTH_STEPS = 40
 
 
 def conditional_write_of(batch: Batch, node: str, boot: str, seen_index: int) -> ConditionalWrite:
@@ -65,6 +72,23 @@ def _fields_of(
         # The encoder accepts only plain integers.
         changes.append((name, value, ttl_ms and int(ttl_ms), change.tags, change.is_pinned))
     return changes, drafts, copied_expiries, claimed
+
+
+def refusal_of(staged: StagedChanges, store: LargeCommitStore) -> dict[str, Any] | None:
+    """Returns the result with which a full cache would reject a long run's changes, or None. The run may pause.
+
+    Staged parts count against no limit, and a snapshot has a full copy of each collection in them. So the leader
+    logs no part of a commit that cannot fit.
+    """
+    growth, context = Growth(), ApplyContext(0, staged.now_ms, version=staged.log_version)
+    for items in chunks(staged, staged.changes.items()):
+        staged.spend(GROWTH_STEPS * len(items))
+        changes, drafts, copied_expiries, claimed = _fields_of(items)
+        part = StagePart(
+            changes=(*changes,), wall_ms=staged.wall_ms, copied_expiries=(*copied_expiries,), claimed=(*claimed,)
+        )
+        store.add_expected_growth(growth, part, {name: draft.value for name, draft in drafts}, context)
+    return store.expected_refusal(growth, staged.purpose) if any(growth.written.lines) else None
 
 
 def parts_of(batch: Batch, boot: str) -> Iterator[StagePart]:

@@ -23,7 +23,7 @@ from ..staging.long_runs import Abandoned, LongRun
 from ..staging.types import Listing
 from ..views import Views
 from .batch import Batch, Job
-from .log_commands import parts_of
+from .log_commands import parts_of, refusal_of
 from .reservations import LISTINGS_MAX, Reservations
 from .unapplied import Origin
 
@@ -50,7 +50,7 @@ class LongWrite:
         self.phase = Phase.RUNNING
         #: The log index of the latest entry of this write. Earlier ones are applied.
         self.last_index = 0
-        #: The result of the entry that has failed.
+        #: The result of the entry that has failed, or that would fail.
         self.failure: dict[str, Any] | None = None
         self._run = LongRun()
         self._turn: asyncio.Future[None] | None = None
@@ -87,6 +87,10 @@ class LongWrite:
         if staged.invalidations is not None:
             staged.invalidations.remove_covered(staged.spend)
         self.phase, parts = Phase.STAGING, 0
+        if (refusal := refusal_of(staged, self._node.machine.inner)) is not None:
+            self.failure = refusal
+            self._node.wake()
+            return
         for part in parts_of(batch, self.origin.boot):
             self._append_part(part)
             parts += 1
