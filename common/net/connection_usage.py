@@ -3,6 +3,7 @@
 from typing import Any, Protocol
 
 from ..settings.parsers import join_address
+from ..settings.tokens import Token
 
 #: The request rate of a connection is averaged over this many seconds.
 RATE_SECONDS = 5.0
@@ -13,7 +14,7 @@ class Usage:
 
     __slots__ = (
         "_counted", "_counted_s", "_per_s", "_seen", "active_s", "id", "opened_s", "peer", "protocol", "requests",
-        "user",
+        "token",
     )  # fmt: skip
 
     def __init__(self, protocol: str, now_s: float) -> None:
@@ -22,8 +23,8 @@ class Usage:
         self.opened_s = self._counted_s = now_s
         #: The socket address of the client.
         self.peer: Any = None
-        #: The name of the last valid access token.
-        self.user: str | None = None
+        #: The last valid access token. Revoking it closes the connection.
+        self.token: Token | None = None
         self.requests = self._counted = 0
         #: When `measure` last noticed new requests, and their total then. Reading the clock would slow requests down.
         self.active_s, self._seen = now_s, 0
@@ -34,6 +35,10 @@ class Usage:
     @property
     def address(self) -> str:
         return join_address(*self.peer[:2]) if isinstance(self.peer, tuple) else ""
+
+    @property
+    def user(self) -> str | None:
+        return None if self.token is None else self.token.name
 
     def measure(self, now_s: float) -> None:
         """Updates the request rate and the idle time. Listeners call this about once a second."""

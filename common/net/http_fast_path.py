@@ -63,8 +63,6 @@ class DirectHandler(RequestHandler):
         self._find = find
         self.usage = Usage("http", self._loop.time())
         self.last_headers: CIMultiDictProxy[str] | None = None
-        #: The last valid access token on this connection. Revoking it closes the connection.
-        self.token: Token | None = None
         #: Total size of the data passed to `send`.
         self.sent_bytes = 0
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
@@ -228,7 +226,7 @@ def usage_of(connection: RequestHandler) -> Usage:
 def note_token(connection: RequestHandler, token: Token | None) -> None:
     """Records the access token of the connection's current request, if it has one."""
     if token is not None and isinstance(connection, DirectHandler):
-        connection.token, connection.usage.user = token, token.name
+        connection.usage.token = token
 
 
 def _length_of(message: RawRequestMessage) -> int:

@@ -3,7 +3,8 @@
     admin:3f9c0b7e1d,client name=orders prefix=orders: prefix=orders- token=77a1c4d2e8
 
 A token has a role and a secret. Its name identifies it in the audit log and in lists of connections. Its prefixes
-limit it to the locks, queues and keys whose names begin with one of them.
+limit it to the locks, queues and keys whose names begin with one of them. A token without `name=` gets a *default
+name* from its role and position: `client`, `client-2` and so on. So a default name is a label, and no identity.
 
 The example has a token in the short form and one in the long form. The long form ends with the secret. So if a shell
 cuts an unquoted value at a space, the secret is missing and the setting is rejected. If the secret came first, the
@@ -29,6 +30,9 @@ Prefixes = tuple[str, ...]
 #: The prefixes of a token without a limit: every name begins with the empty text.
 ALL_NAMES: Prefixes = ("",)
 
+#: The form of a default name. The group is the role.
+DEFAULT_NAME = re.compile(rf"({'|'.join(ROLES)})(?:-[0-9]+)?")
+
 Row = TypeVar("Row")
 
 _KEYS = ("token", "name", "prefix")
@@ -40,28 +44,49 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}", re.ASCII)
 _RUN_TOGETHER = re.compile(rf";\s*({'|'.join(ROLES)})[: ]", re.IGNORECASE)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Token:
+    """Only the name can change. `Tokens.replace` changes it in place, so that open connections show the new name."""
+
     role: str
     secret: str = field(repr=False)
     name: str
     prefixes: Prefixes = ALL_NAMES
+    has_default_name: bool = field(default=False, compare=False)
+    #: The other names that this secret has had since the node started.
+    former_names: tuple[str, ...] = field(default=(), compare=False)
     is_limited: bool = field(init=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "is_limited", self.prefixes != ALL_NAMES)
+        self.is_limited = self.prefixes != ALL_NAMES
+
+    def is_named_by(self, name: str) -> bool:
+        """Returns True for the token's name, and for each default name that a token of its role can have."""
+        found = DEFAULT_NAME.fullmatch(name)
+        return name == self.name or (found is not None and found[1] == self.role)
 
 
 class Tokens:
     """The valid tokens of a node. Secrets are compared by digest, so timing reveals nothing about them."""
 
     def __init__(self, tokens: Iterable[Token], *, has_file: bool = False) -> None:
+        self._by_digest: dict[bytes, Token] = {}
         self.replace(tokens)
         #: False if authentication is off. This never changes while the node runs, even if no token is left.
         self.are_required: bool = has_file or bool(self._by_digest)
 
     def replace(self, tokens: Iterable[Token]) -> None:
-        self._by_digest = {_digest(token.secret): token for token in tokens}
+        self._by_digest = {_digest(token.secret): self._updated(token) for token in tokens}
+
+    def _updated(self, token: Token) -> Token:
+        """Returns the object that represents `token` from now on: the existing one, if its rights are the same."""
+        before = self.find(token.secret)
+        if before is None:
+            return token
+        former_names = tuple(name for name in (before.name, *before.former_names) if name != token.name)
+        kept = before if self.allows(token) else token
+        kept.name, kept.has_default_name, kept.former_names = token.name, token.has_default_name, former_names
+        return kept
 
     def __iter__(self) -> Iterator[Token]:
         return iter(self._by_digest.values())
@@ -130,10 +155,11 @@ def _parse_token(text: str, entry: str, unnamed: Counter[str]) -> Token:
         )
     if len(names) > 1 or not all(map(_NAME.fullmatch, names)):
         raise ValueError(f"{entry} may have one name, of 1-64 letters, digits, '-', '_', '.' and '@'")
-    if not names:
-        unnamed[role] += 1
-        names = [role if unnamed[role] == 1 else f"{role}-{unnamed[role]}"]
-    return Token(role, secret, names[0], _parse_prefixes(prefixes, entry))
+    if names:
+        return Token(role, secret, names[0], _parse_prefixes(prefixes, entry))
+    unnamed[role] += 1
+    name = role if unnamed[role] == 1 else f"{role}-{unnamed[role]}"
+    return Token(role, secret, name, _parse_prefixes(prefixes, entry), has_default_name=True)
 
 
 def _fields(text: str, entry: str) -> tuple[str, list[str], list[str], list[str]]:

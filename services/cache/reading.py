@@ -247,7 +247,7 @@ async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, A
     """Reads a key. If the key is missing, takes its fill lease or waits for the lease holder."""
     context = call.context
     lines = context.parts[FillCoordinator]
-    claim = call.idempotency_key or ""
+    claim = call.choose_key(call.node(), partial(lines.is_claimed_by, key)) or ""
     result = await lines.read(
         key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim, deadline_ms=call.deadline_ms
     )

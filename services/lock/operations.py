@@ -170,7 +170,7 @@ async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     await node.read_index(call.deadline_ms)
     inner: Any = machine.inner
     fits = inner.validate(command.key, command.token).get("owner") == command.owner
-    if fits or call.idempotency_key in machine.idempotency:
+    if fits or call.has_known_key():
         return await call.replicate_at(node, replace(command, token=None), command)
     return {"ok": False, "reason": "not_held"}
 

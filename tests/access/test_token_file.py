@@ -145,6 +145,26 @@ async def test_renamed_token_keeps_its_connections(node):
     assert await client("PING") == "PONG"
 
 
+async def test_revoking_a_token_without_a_name_renames_the_connections_of_the_next_one(node):
+    line = f"admin prefix={OWN} token={LIMITED.secret}\n"
+    await node.write(f"admin:{CLIENT.secret}\n{line}")
+    older = await node.redis(LIMITED)
+    await node.socket(LIMITED)
+    assert await older("ACL", "WHOAMI") == b"admin-3"
+
+    with capture_logs() as logs:
+        await node.write(line)
+        await eventually(lambda: any("renamed" in each for each in logs))
+
+    assert [(each["revoked"], each["renamed"]) for each in logs if "renamed" in each] == [
+        (["admin-2"], ["admin-3 -> admin-2"])
+    ]
+    assert (await node.ask(ADMIN, "admin.connections", contains="admin-2"))["count"] == 2
+    newer = await node.redis(LIMITED)
+    assert await newer("CLIENT", "TRACKING", "ON", "REDIRECT", await older("CLIENT", "ID")) == "OK"
+    assert await newer("CLIENT", "KILL", "USER", "admin-2") == 1
+
+
 @pytest.mark.parametrize("text", [None, "", FIRST[:20], f"{FIRST}{LIMITED.secret}\n"], ids=repr)
 async def test_unusable_file_keeps_the_tokens_and_is_reported_until_it_is_repaired(node, text):
     with capture_logs() as logs:

@@ -21,8 +21,10 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes, Token
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.envelope import Command, fingerprint, propose
-from mufakat_server.services.base.replicated.key_archive import TOKEN_SEPARATOR
+from mufakat_server.services.base.replicated.key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR
 from mufakat_server.services.base.replicated.machine import machine_of
+
+from .token_scopes import outdated_scopes_of, scope_of
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
@@ -114,14 +116,29 @@ class Call(ABC):
 
     @property
     def idempotency_key(self) -> str | None:
-        """The validated idempotency key, if the request has one. Raises `ApiError` (400) if it is invalid."""
+        """The idempotency key in its token's scope, if the request has one. Raises `ApiError` (400) if invalid."""
         key = self.given_key
         if key is not None and not _KEY.fullmatch(key):
             raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
         if key is not None and self.token is not None and self.token.is_limited:
-            # Two teams, each with its own limited token, could choose the same key. So prepend the token's name.
-            return f"{self.token.name}{TOKEN_SEPARATOR}{key}"
+            return f"{scope_of(self.token, self.context.settings.cluster_secret)}{TOKEN_SEPARATOR}{key}"
         return key
+
+    def choose_key(self, node: "RaftNode", is_stored: Callable[[str], bool]) -> str | None:
+        """Returns `idempotency_key`, or its form in an outdated scope (`services.base.replicated.key_scopes`). That
+        form is needed in older log versions, and if `is_stored` finds that an earlier attempt has used it."""
+        key = self.idempotency_key
+        if key is None or self.token is None or not self.token.is_limited:
+            return key
+        outdated = [f"{scope}{TOKEN_SEPARATOR}{self.given_key}" for scope in outdated_scopes_of(self.token)]
+        unused = outdated[0] if outdated and machine_of(node).version < SCOPES_SINCE else key
+        return next(filter(is_stored, outdated), unused)
+
+    def has_known_key(self) -> bool:
+        """Returns True if this node has recently applied a command with the request's idempotency key."""
+        node = self.node()
+        table = machine_of(node).idempotency
+        return self.choose_key(node, table.__contains__) in table
 
     def node(self, group: str = "") -> "RaftNode":
         """Returns this node's replica of `group`, by default the group of the operation. Raises `ApiError` (503) if
@@ -150,12 +167,25 @@ class Call(ABC):
         if self.given_key is None:
             return propose(node, command, on_undelivered=self.on_undelivered, deadline_ms=self.deadline_ms)
         key = self.idempotency_key
-        if step:
-            # Append the step after a NUL. A client's key is printable, so it cannot collide with this key.
-            key = f"{key}\0{step}"
-        return propose(
-            node, command, key=key, fingerprint=fingerprint(asked or command), deadline_ms=self.deadline_ms
-        )
+        # Append the step after a NUL. A client's key is printable, so it cannot collide with this key.
+        suffix, mark = f"\0{step}" if step else "", fingerprint(asked or command)
+        if self.token is not None and self.token.is_limited and outdated_scopes_of(self.token):
+            return self._replicate_in_any_scope(node, command, suffix, mark)
+        return propose(node, command, key=f"{key}{suffix}", fingerprint=mark, deadline_ms=self.deadline_ms)
+
+    async def _replicate_in_any_scope(
+        self, node: "RaftNode", command: Command, suffix: str, mark: bytes
+    ) -> dict[str, Any]:
+        def is_stored(key: str) -> bool:
+            # Another token may have had the same default name. Its responses belong to other requests.
+            return machine_of(node).idempotency.has_request(key + suffix, mark, node.applier.applied_time_ms)
+
+        while True:
+            # This node has applied the entry that rejects a key, so it never chooses that key again.
+            key = f"{self.choose_key(node, is_stored)}{suffix}"
+            result = await propose(node, command, key=key, fingerprint=mark, deadline_ms=self.deadline_ms)
+            if result.get("reason") != OUTDATED:
+                return result
 
     def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
         """Like `replicate`, but ignores the idempotency key. Use it for reads that go through the log: a retry

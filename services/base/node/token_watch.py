@@ -59,13 +59,16 @@ class TokenWatch:
             tokens = await asyncio.to_thread(tokens_in, lines, context.settings.auth_tokens, self._applied)
         except SettingsError as error:
             return self._report(str(error))
-        before = list(context.tokens)
+        before = [(token.name, token) for token in context.tokens]
         added = [token.name for token in tokens if not context.tokens.allows(token)]
         context.tokens.replace(tokens)
         self._applied, context.token_file_problem = lines, ""
-        revoked = [token.name for token in before if not context.tokens.allows(token)]
+        revoked = [name for name, token in before if not context.tokens.allows(token)]
+        # The audit log has only the names, so its reader needs to know when they change.
+        renamed = [f"{name} -> {token.name}" for name, token in before if name != token.name]
         closed = await self._disconnect() if revoked else 0
-        logger.info("applied the token file", added=added, revoked=revoked, closed_connections=closed)
+        changes = {"added": added, "revoked": revoked, "renamed": renamed}
+        logger.info("applied the token file", **changes, closed_connections=closed)
 
     def _report(self, problem: str) -> None:
         self._context.token_file_problem = problem
@@ -76,7 +79,8 @@ class TokenWatch:
         context = self._context
         closed = await self._disconnect_redis(context)
         async for each in in_batches([each for of_port in context.connections for each in of_port()]):
-            if isinstance(each, HttpConnection) and each.token is not None and not context.tokens.allows(each.token):
+            token = each.usage.token
+            if isinstance(each, HttpConnection) and token is not None and not context.tokens.allows(token):
                 each.abort()
                 closed += 1
         return closed

@@ -94,6 +94,11 @@ class IdempotencyTable:
         """Returns True if the key has a recent row, even if expired. Unlike `find`, this changes nothing."""
         return key in self._rows
 
+    def has_request(self, key: str, fingerprint: bytes, time_ms: int) -> bool:
+        """Returns True if `find` would return a row with this fingerprint. Unlike `find`, this changes nothing."""
+        row = self._rows.get(key) or self._find_archived(key, time_ms)
+        return row is not None and row.fingerprint == fingerprint and time_ms - row.since_ms < KEEP_MS
+
     def find(self, key: str, time_ms: int) -> Row | None:
         """Returns the row of the key, or None if the key is new or has expired. Removes an expired row."""
         row = self._rows.get(key)

@@ -10,6 +10,7 @@ from typing import Any
 from mufakat_server.raft.state_machine import ApplyContext
 
 from .compact_table import CompactTable
+from .key_scopes import TOKEN_SEPARATOR
 
 #: The log version from which evicted keys are archived. In older versions, they are forgotten.
 ARCHIVE_SINCE = 9
@@ -17,8 +18,6 @@ ARCHIVE_SINCE = 9
 KEEP_MS = 600_000
 AUTOMATIC_KEEP_MS = 120_000
 AUTOMATIC_PREFIX = "~auto."
-#: Separates the name of a limited token from the client's key. A client's key is printable, so it lacks this byte.
-TOKEN_SEPARATOR = "\1"
 #: An idle group removes keys this long after their expiry, so that one log entry removes many.
 CLEANUP_DELAY_MS = 1_000
 #: One log entry removes at most this many keys of each kind.

@@ -16,6 +16,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyCon
 from .chunks import chunks_of, records_in
 from .envelope import BATCH_OP, Command, unpack_command
 from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
+from .key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits
 from .versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, newest
 
@@ -155,6 +156,9 @@ class ReplicatedMachine:
                 apply_once = self._version0.apply_once
                 return apply_once(context, self.inner, self.idempotency, self._settle, decoded, key, fingerprint)
             again = self._repeat(context, decoded, key, fingerprint)
+            is_replayed = again is not None and "replayed" in again
+            if TOKEN_SEPARATOR in key and not is_replayed and self.version >= SCOPES_SINCE and is_outdated(key):
+                return {"ok": False, "reason": OUTDATED}
             if again is not None:
                 return again
         if type(decoded) in _COMMANDS:

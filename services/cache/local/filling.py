@@ -154,6 +154,11 @@ class FillCoordinator:
         """The number of leases that still have to be given back."""
         return len(self._to_return)
 
+    def is_claimed_by(self, key: str, claim: str) -> bool:
+        """Returns True if the key has a fill lease with this claim."""
+        lease = self._node.machine.inner.fill_lease(key)
+        return lease is not None and lease.claim == claim
+
     async def read(
         self, key: str, *, lease_ms: int, wait_s: float, claim: str = "", deadline_ms: int = 0
     ) -> dict[str, Any]:

@@ -286,7 +286,7 @@ class Session:
         """Changes the client's token. This ends `MONITOR`, which the new token may not permit."""
         self.monitors.pop(self.connection, None)
         self.call.use_token(token)
-        self.connection.usage.user = None if token is None else token.name
+        self.connection.usage.token = token
 
     def uses(self, *libraries: bytes) -> bool:
         """Returns True if the client's library name (`CLIENT SETINFO`) starts with one of these lower-case names."""

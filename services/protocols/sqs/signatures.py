@@ -1,7 +1,8 @@
 """Verifies AWS Signature Version 4 in the `Authorization` header.
 
 Clients sign with one of the cluster's access tokens. The AWS access key is the token's role or name, and the AWS
-secret key is the token's secret. A proxy must not change the path or `Host`, because the signature covers them.
+secret key is the token's secret. A default name such as `client-2` counts as its role, because it changes when
+another token is revoked. A proxy must not change the path or `Host`, because the signature covers them.
 """
 
 import re
@@ -58,7 +59,7 @@ def signer(request: Signed, tokens: Iterable[Token], now_s: float) -> Token:
     if not is_whole or not authorization.isascii():
         raise _incomplete("Authorization needs Credential, SignedHeaders with host, and Signature.")
     _check_moment(moment, scope[0], now_s)
-    candidates = [token for token in tokens if key_id in (token.role, token.name)]
+    candidates = [token for token in tokens if token.is_named_by(key_id)]
     if not candidates:
         raise SqsError("InvalidClientTokenId", "Unknown access key; use a role: reader, client or admin.")
     to_sign = "\n".join((ALGORITHM, moment, "/".join(scope), _digest_of(request, signed)))

@@ -122,7 +122,7 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
         if call.is_disconnected():
             return False
         # Check the idempotency key too: an earlier attempt of this request may have been woken and taken the message.
-        if queries.has_ready(store_of(node), queue) or call.idempotency_key in machine_of(node).idempotency:
+        if queries.has_ready(store_of(node), queue) or call.has_known_key():
             return True
     return False
 

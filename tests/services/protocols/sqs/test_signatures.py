@@ -50,9 +50,17 @@ def test_valid_signature_returns_the_token(token, path):
     assert signer(signed(token.name, token.secret, path), TOKENS, NOW_S) is token
 
 
+@pytest.mark.parametrize("name", ["client-2", "client-37"])
+def test_any_default_name_of_the_role_is_accepted(name):
+    """The token may have had this name before other tokens were revoked."""
+    assert [signer(signed(name, token.secret), TOKENS, NOW_S) for token in TOKENS[:2]] == [*TOKENS[:2]]
+
+
 @pytest.mark.parametrize(
     ("request_", "code"),
     [
+        (lambda: signed("admin-2"), "SignatureDoesNotMatch"),
+        (lambda: signed("client-two"), "InvalidClientTokenId"),
         (lambda: signed(token="another-token"), "SignatureDoesNotMatch"),
         (lambda: signed(token="token-of-admin"), "SignatureDoesNotMatch"),
         (lambda: signed(body=b"{}"), "SignatureDoesNotMatch"),

@@ -1,0 +1,214 @@
+"""Tests the idempotency keys of tokens whose default name, such as `client-2`, changes with their position."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from mufakat_server.common.settings.tokens import Tokens, parse_tokens
+from mufakat_server.services.base.replicated.envelope import unpack_command
+from mufakat_server.services.base.replicated.key_archive import KEEP_MS
+from mufakat_server.services.base.replicated.limits import SetLimits
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from tests.services.cluster import serving_cluster
+from tests.services.log import Log
+
+#: The last version in which keys are stored under default names.
+OLD = 9
+A, B = "client prefix=a: token=secret-of-a", "client prefix=b: token=secret-of-b"
+#: Another token with the rights of `B`.
+TWIN = "client prefix=b: token=secret-of-twin"
+
+
+class Teams:
+    """Sends the requests of several teams to a fake cluster, and records the keys in its log."""
+
+    def __init__(self, cluster):
+        self.cluster, self.log, self.keys = cluster, cluster.log, []
+        append = self.log.append
+
+        def record(entry):
+            self.keys.append(unpack_command(entry)[2])
+            return append(entry)
+
+        self.log.append = record
+
+    def restart(self, *lines):
+        for context in self.cluster.hosts.values():
+            context.tokens = Tokens(parse_tokens(",".join(lines)))
+
+    def reload(self, *lines):
+        for context in self.cluster.hosts.values():
+            context.tokens.replace(parse_tokens(",".join(lines)))
+
+    def upgrade(self):
+        self.log.apply(RaiseVersion(KNOWN))
+
+    async def push(self, team, key="k", payload=1, queue="b:jobs", **options):
+        body = {"queue": queue, "payload": payload}
+        return await self.cluster.post("/queue/push", body, headers=headers(team, key), **options)
+
+
+def headers(team, key):
+    return {"Authorization": f"Bearer secret-of-{team}", "Idempotency-Key": key}
+
+
+@asynccontextmanager
+async def serving_teams(service):
+    async with serving_cluster(service, ("node1", "node2")) as cluster:
+        cluster.log.apply(RaiseVersion(OLD))
+        teams = Teams(cluster)
+        teams.restart(A, B)
+        yield teams
+
+
+@pytest.fixture
+async def teams():
+    async with serving_teams("queue") as teams:
+        yield teams
+
+
+def replayed(answer):
+    return {**answer, "replayed": True}
+
+
+@pytest.mark.parametrize("change", [Teams.reload, Teams.restart])
+@pytest.mark.parametrize("lines", [[B], [TWIN, A, B], [A, f"{B} prefix=c:"]], ids=["revoked", "added", "new prefix"])
+async def test_retry_is_recognized_after_a_change_of_the_tokens(teams, change, lines):
+    teams.upgrade()
+    first = await teams.push("b")
+
+    change(teams, *lines)
+
+    assert replayed(first) == await teams.push("b", node="node2")
+    assert "idempotency_key_reused" == (await teams.push("b", payload=2, status=422))["reason"]
+
+
+@pytest.mark.parametrize("version", [OLD, KNOWN])
+async def test_token_does_not_inherit_the_keys_of_the_token_that_had_its_name(teams, version):
+    teams.log.apply(RaiseVersion(version))
+    await teams.push("a", queue="a:jobs")
+    teams.upgrade()
+
+    teams.reload(B)
+
+    assert "replayed" not in await teams.push("b")
+
+
+@pytest.mark.parametrize("other", [TWIN, f"{TWIN} name=client"])
+async def test_tokens_with_the_same_rights_do_not_share_results(teams, other):
+    teams.upgrade()
+    teams.restart(B, other)
+    first = await teams.push("b")
+
+    teams.reload(other)
+
+    assert first["msg_id"] != (await teams.push("twin"))["msg_id"]
+
+
+@pytest.mark.parametrize("name", ["shop", "client", "client-2"])
+async def test_tokens_with_the_same_given_name_share_their_keys_for_a_rotation(teams, name):
+    teams.restart(f"{B} name={name}", f"{TWIN} name={name}")
+    before = await teams.push("b", "before")
+    teams.upgrade()
+    after = await teams.push("b", "after")
+
+    assert [replayed(before), replayed(after)] == [await teams.push("twin", key) for key in ("before", "after")]
+
+
+async def test_mixed_cluster_stores_the_key_where_an_older_node_looks_for_it(teams):
+    await teams.push("b")
+
+    assert ["client-2\1k"] == teams.keys
+
+
+async def test_upgraded_node_of_a_mixed_cluster_recognizes_a_retry_after_a_reload(teams):
+    first = await teams.push("b")
+
+    teams.reload(B)
+
+    assert replayed(first) == await teams.push("b")
+
+
+@pytest.mark.parametrize("lines", [[A, B], [B]], ids=["same tokens", "revoked"])
+@pytest.mark.parametrize("is_archived", [False, True])
+async def test_key_from_before_the_upgrade_is_recognized_until_it_expires(teams, lines, is_archived):
+    if is_archived:
+        teams.log.apply(SetLimits((("idempotency_keys_max", 1),)))
+    first = await teams.push("b")
+    await teams.push("b", "another key")
+
+    teams.upgrade()
+    teams.reload(*lines)
+
+    assert replayed(first) == await teams.push("b", node="node2")
+    teams.log.advance(KEEP_MS)
+    second = await teams.push("b")
+    assert first["msg_id"] != second["msg_id"] and replayed(second) == await teams.push("b")
+
+
+async def test_node_that_has_not_applied_the_upgrade_does_not_repeat_a_request(teams):
+    """The first attempt has used the new form of the key at another node."""
+    teams.restart(B)
+    async with serving_teams("queue") as twin:
+        twin.upgrade()
+        twin.restart(B)
+        entries, append = [], twin.log.append
+        twin.log.append = lambda entry: entries.append(entry) or append(entry)
+        first = await twin.push("b")
+
+    teams.cluster.replica().before_append = lambda: (teams.upgrade(), teams.log.append(*entries))
+    retry = await teams.push("b")
+
+    assert replayed(first) == retry
+    assert [None, twin.keys[-1], "client\1k", twin.keys[-1]] == teams.keys
+
+
+@pytest.mark.parametrize(
+    ("version", "reasons"), [(OLD, [None, "idempotency_key_reused"]), (KNOWN, ["outdated_key", "outdated_key"])]
+)
+def test_log_stores_keys_under_default_names_only_in_old_versions(version, reasons):
+    log = Log("queue")
+    log(RaiseVersion(OLD))
+    log(Enqueue("q", b"1"), "client-2\1old")
+    log(RaiseVersion(version))
+
+    assert reasons == [log(Enqueue("q", b"2"), f"client-2\1{key}").get("reason") for key in ("new", "old")]
+    assert log.restored()(Enqueue("q", b"1"), "client-2\1old")["replayed"]
+
+
+def test_key_that_only_resembles_a_default_name_is_stored():
+    log = Log("queue")
+    log(RaiseVersion(KNOWN))
+
+    for key in ("client-2", "clients\1k", "client-2a\1k", "my-client\1k"):
+        assert log(Enqueue("q", b"1"), key)["ok"]
+
+
+async def test_log_reveals_nothing_about_a_token_without_the_cluster_secret(teams):
+    teams.upgrade()
+    context = teams.cluster.hosts["node2"]
+    context.settings = replace(context.settings, cluster_secret="the secret of another cluster")
+
+    for node in ("node1", "node2"):
+        await teams.push("b", node=node)
+
+    assert teams.keys[-1] != teams.keys[-2] and "secret" not in teams.keys[-1]
+
+
+@pytest.mark.parametrize("version", [OLD, KNOWN])
+async def test_retry_gets_its_fill_lease(version):
+    async with serving_teams("cache") as teams:
+        teams.log.apply(RaiseVersion(version))
+
+        async def lease(team):
+            path = "/cache/read?key=b:page&lease_ttl=60"
+            async with teams.cluster.clients["node1"].get(path, headers=headers(team, "k")) as response:
+                return (await response.json()).get("lease")
+
+        first = await lease("b")
+        teams.upgrade()
+        teams.reload(B, A, TWIN)
+
+        assert first is not None and [first, None] == [await lease("b"), await lease("twin")]
