@@ -270,23 +270,36 @@ class Session:
             if size > SHOWN_BYTES_MAX:
                 return
 
-    def log_slow(self, words: Arguments, seconds: float) -> None:
+    def log_slow(self, words: Arguments, seconds: float, token: Token | None) -> None:
+        """Adds an entry to the slow log. `token` has run the command, and decides who may see the entry."""
         context = self.call.context
         slow = context.parts[SlowCommands]
         shown = tuple(shortened(words, context.tokens, words_max=SLOW_WORDS_MAX, word_bytes_max=SLOW_WORD_BYTES_MAX))
         time_s, address = context.environment.wall_ms() // 1000, self.connection.usage.address
         name = self.redacted(self.name)
-        slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, name, self.call.token))
+        slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, name, token))
 
     def redacted(self, name: bytes) -> bytes:
         """Returns a name of this client as others may see it. A client may have sent its token as the name."""
         return unless_token(name, self.call.context.tokens)
 
     def use_token(self, token: Token | None) -> None:
-        """Changes the client's token. This ends `MONITOR`, which the new token may not permit."""
+        """Changes the client's token. Nothing that the old token began may reveal what the new one cannot read.
+
+        Subscriptions and the targets of redirected tracking need no change, because each message is checked.
+        """
+        before = self.call.key_prefixes
         self.monitors.pop(self.connection, None)
         self.call.use_token(token)
         self.connection.usage.token = token
+        has_lost_keys = not all(prefix.startswith(self.call.key_prefixes) for prefix in before)
+        if self.watch is not None and has_lost_keys:
+            self.watch.is_dirty = True
+        if self.tracked is not None:
+            self.tracked.token_prefixes = self.call.key_prefixes
+            if has_lost_keys:
+                # The client gets no further invalidations for some keys, so it must not keep them in its cache.
+                self.tracked.on_lost()
 
     def uses(self, *libraries: bytes) -> bool:
         """Returns True if the client's library name (`CLIENT SETINFO`) starts with one of these lower-case names."""

@@ -57,6 +57,8 @@ class TrackedClient:
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
         self.keys: set[str] = set()
+        #: The prefixes of the client's token, if the token has changed. The tracked keys may then lie outside them.
+        self.token_prefixes: tuple[bytes, ...] = ()
         #: Unsent invalidations: key -> index of the entry that last changed it.
         self._changed: dict[str, int] = {}
         self._changed_bytes = 0
@@ -74,7 +76,7 @@ class TrackedClient:
 
     def on_changed(self, key: str, index: int) -> None:
         """Queues an invalidation of `key`."""
-        if self._has_lost:
+        if self._has_lost or (self.token_prefixes and not key_in(key)[1].startswith(self.token_prefixes)):
             return
         if not self._changed:
             self.receiver.push_soon(self.take_message)

@@ -20,7 +20,7 @@ from mufakat_server.services.cache.replicated.tables.removals import TRANSIENT_T
 class Watch:
     #: The version of each key when the client began to watch it; 0 if it did not exist.
     versions: dict[str, int] = field(default_factory=dict)
-    #: True if a key that was missing at `WATCH` has been written since.
+    #: True if a key that was missing at `WATCH` has been written since, or if the client has lost access to keys.
     is_dirty: bool = False
     #: The total length of the keys.
     size: int = 0

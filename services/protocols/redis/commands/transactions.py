@@ -7,6 +7,7 @@ from operator import itemgetter
 from typing import Any
 
 from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.settings.tokens import Token
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.api.audit import result_of
 from mufakat_server.services.cache import GROUP
@@ -37,11 +38,12 @@ async def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: 
     return outcomes
 
 
-async def _finish(session: Session, command: Command, words: Arguments, encoded: bytes) -> bytes:
-    """Applies a command of a committed transaction to the session, and returns its encoded reply."""
+async def _finish(session: Session, token: Token | None, command: Command, words: Arguments, encoded: bytes) -> bytes:
+    """Applies a command of a committed transaction to the session, and returns its encoded reply. `token` has run
+    the transaction; an `AUTH` in it may have changed the session's token since."""
     error = RedisError(encoded[1:-2].decode()) if encoded.startswith(b"-") else None
     if command.is_audited:
-        _audit(session, words, error)
+        _audit(session, token, words, error)
     elif command.name == "select" and error is None:
         session.database = int(words[1])
     elif command.on_staged is None:
@@ -74,7 +76,7 @@ def discard(session: Session, arguments: Arguments) -> Any:
 
 @connection("exec", 1)
 async def execute(session: Session, arguments: Arguments) -> Any:
-    queue, is_aborted, watch = session.queue, session.is_aborted, session.watch
+    queue, is_aborted, watch, token = session.queue, session.is_aborted, session.watch, session.call.token
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
     # Detach the watch from the session, so that an `UNWATCH` inside the transaction cannot end it early.
@@ -87,7 +89,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     except BaseException as error:
         for command, words in queue:
             if command.is_audited:
-                _audit(session, words, error)
+                _audit(session, token, words, error)
         raise
     finally:
         if watch is not None:
@@ -96,12 +98,14 @@ async def execute(session: Session, arguments: Arguments) -> Any:
         return outcomes[0]
     own = [(command, words) for command, words in queue if is_for_origin(command)]
     for (command, words), pieces in zip(own, outcomes[1::2], strict=True):
-        pieces[0] = await _finish(session, command, words, pieces[0])
+        pieces[0] = await _finish(session, token, command, words, pieces[0])
     return Encoded(chain.from_iterable(outcomes))
 
 
-def _audit(session: Session, words: Arguments, error: BaseException | None) -> None:
-    session.call.audit_entry(words, "ok" if error is None else result_of(error), session.database).write()
+def _audit(session: Session, token: Token | None, words: Arguments, error: BaseException | None) -> None:
+    entry = session.call.audit_entry(words, "ok" if error is None else result_of(error), session.database)
+    entry.token = token
+    entry.write()
 
 
 @connection("watch", -2)

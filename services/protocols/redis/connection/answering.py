@@ -28,7 +28,8 @@ class Answering(Hits):
 
     async def _answer(self, session: Session, arguments: Arguments) -> None:
         name, queue, began = metric_name_of(arguments), session.queue, perf_counter()
-        self.last_command = name
+        # An `AUTH` in a transaction changes the token after the other commands have run.
+        self.last_command, token = name, session.call.token
         try:
             try:
                 reply = await self._answer_within_budget(session, arguments)
@@ -47,7 +48,8 @@ class Answering(Hits):
             seconds, self._blocked_s = self._blocked_s - began, 0.0
         # An unknown command may be a mistyped `AUTH`. A client without a token must not push entries out of the log.
         if seconds >= self._slow.threshold_s and name != "unknown" and session.is_authenticated:
-            session.log_slow(_with_commands(arguments, queue) if queue and name == "exec" else arguments, seconds)
+            words = _with_commands(arguments, queue) if queue and name == "exec" else arguments
+            session.log_slow(words, seconds, token or session.call.token)
 
     def _reply_all(
         self, session: Session, batch: list[ClientCommand], outcomes: list[Any], began: float
@@ -74,7 +76,7 @@ class Answering(Hits):
         """The commands of a batch share its duration. One entry per name keeps a pipeline from filling the log."""
         distinct = {command.name: (command, words) for command, words in batch}.values()
         for _, words in distinct if self._slow.threshold_us else batch:
-            session.log_slow(words, seconds)
+            session.log_slow(words, seconds, session.call.token)
 
     def _reply_error(self, session: Session, name: str, error: Exception, seconds: float) -> None:
         """Buffers the error reply to a command.

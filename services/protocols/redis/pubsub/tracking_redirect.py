@@ -73,6 +73,9 @@ class Redirection:
     def _send(self, keys: list[bytes] | None) -> None:
         """As in Redis, a RESP2 target gets nothing unless it has subscribed, because it would expect a reply."""
         target = self.target
+        if keys and target.call.is_limited and not all(key.startswith(target.call.key_prefixes) for key in keys):
+            # One of the two clients has changed its token. Omitting the key would leave a stale value in a cache.
+            keys = None
         if not self.is_broken and (target.protocol == 3 or target.subscriptions):
             head = [b"invalidate"] if target.protocol == 3 else [b"message", INVALIDATIONS]
             target.connection.send(encode(Push([*head, keys]), target.protocol))
