@@ -30,7 +30,7 @@ from .parsers import (
 from .parsers import Setting as Setting
 from .parsers import SettingsError as SettingsError
 from .parsers import setting as _setting
-from .tokens import Token, parse_tokens
+from .tokens import ROLES, Token, parse_roles, parse_tokens
 from .variable_names import VARIABLE_PREFIX
 
 #: By default, the peer port of every node is its client port plus this offset.
@@ -306,6 +306,11 @@ class Settings:
         1_000_000, "Maximum keys or elements of a Redis command, transaction or script.", bounds=(100, 100_000_000)
     )
     cache_script_ms_max: int = _setting(60_000, "Maximum running time of a Redis script.", bounds=(10, 3_600_000))
+    cache_script_roles: tuple[str, ...] = _setting(
+        ROLES,
+        "The roles that may run and load Redis scripts. none: scripts are off, also without authentication.",
+        parse_roles,
+    )
     cache_patterns_max: int = _setting(
         20_000, "Maximum patterns to which one Redis client subscribes.", bounds=(1, 1_000_000)
     )

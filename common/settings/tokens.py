@@ -115,6 +115,16 @@ def page_in(prefixes: Prefixes, page: Callable[[str, str, int], list[Row]], afte
     return rows
 
 
+def parse_roles(text: str) -> tuple[str, ...]:
+    """Parses roles that are separated by commas. No role is written as `none`, because an empty setting is unset."""
+    roles = parse_list(text.lower())
+    if roles == ("none",):
+        return ()
+    if not roles or not set(roles) <= set(ROLES):
+        raise ValueError(f"{text!r} must list some of {', '.join(ROLES)}, separated by commas, or be none")
+    return roles
+
+
 def parse_tokens(text: str) -> tuple[Token, ...]:
     tokens = parse_entries(text, Counter())
     if len({token.secret for token in tokens}) != len(tokens):

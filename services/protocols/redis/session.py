@@ -25,6 +25,7 @@ from .monitoring.monitors import Monitors
 from .resp.key_names import name_of
 from .resp.redaction import shortened, unless_token
 from .resp.replies import RedisError
+from .scripts.permission import check_lua, uses_lua
 from .staging.call import RedisCall
 from .staging.changes import StagedChanges
 from .staging.types import RowNotRead
@@ -162,6 +163,8 @@ class Session:
             command = find(arguments)
             if self.has_tokens and command.right != "public":
                 self._check_access(command, arguments)
+            if command.family == "scripts" and uses_lua(command, arguments):
+                check_lua(self.call)
             if self.is_in_subscribed_mode and command.name not in _WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "

@@ -7,6 +7,7 @@ from mufakat_server.services.cache.replicated.tables.scripts import digest_of
 from ..resp.numbers import integer
 from ..resp.replies import OK, RedisError
 from ..scripts.lua import ScriptRejected
+from ..scripts.permission import check_lua
 from ..scripts.symfony import find_replacement
 from ..staging.changes import StagedChanges
 from ..table import NO_KEYS, Arguments, data
@@ -41,6 +42,8 @@ def echo(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("eval_ro", -3, NO_KEYS)
 @data("evalsha_ro", -3, NO_KEYS)
 def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
+    if staged.call is not None:
+        check_lua(staged.call)
     name = arguments[0].upper()
     is_read_only = name.endswith(b"_RO")
     keys_count = integer(arguments[2])
@@ -95,6 +98,8 @@ def _is_there(staged: StagedChanges, digest: str) -> bool:
 
 
 def _load(staged: StagedChanges, text: bytes) -> bytes:
+    if staged.call is not None:
+        check_lua(staged.call)
     if find_replacement(digest_of(text), text) is None:
         staged.interpreter.check(staged, text)
     return staged.load_script(text).encode()

@@ -25,6 +25,7 @@ from ..client_state.output import HELD_BYTES_MAX
 from ..pubsub.channels import Channels
 from ..resp.parser import SINGLE_BYTES_MAX, CommandParser, ProtocolError
 from ..resp.replies import RedisError, encode
+from ..scripts.permission import may_use_lua
 from ..session import ConnectionMemory, Session
 from ..table import COMMANDS, Arguments
 from .abandoned_commands import AbandonedCommandDetector
@@ -342,8 +343,8 @@ class RedisConnection(Answering):
             command, count = COMMANDS.get(following[0].upper()), len(following)
             if command is None or command.on_session is not None or count not in command.counts or count > WORDS_MAX:
                 break
-            if command.subcommands is not None:
-                # A batch does not validate subcommands, so this command must run by itself.
+            if command.subcommands is not None or (command.runs_script and not may_use_lua(session.call)):
+                # A batch checks neither subcommands nor the right to use scripts, so this command must run by itself.
                 break
             size += sum(map(len, following))
             if size > BYTES_PER_TURN if batch else command.right == "reader":
