@@ -18,13 +18,14 @@ from .views import Views
 from .writes.field_sweeper import FieldSweeper
 from .writes.forwarder import Forwarder
 from .writes.receiver import Receiver
+from .writes.stalls import StallRecords
 
 logger = get_logger("services.redis.port")
 
 
 def attach(context: NodeContext) -> None:
     """Lets this node run Redis commands. A leader needs this even if its own port is off."""
-    for part in (Views, Receiver, LocalReads, Forwarder, FieldSweeper):
+    for part in (Views, StallRecords, Receiver, LocalReads, Forwarder, FieldSweeper):
         context.parts[part] = part(context)
 
 

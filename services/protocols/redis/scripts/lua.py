@@ -143,7 +143,9 @@ class Interpreter:
             except LuaError as error:
                 # The first line is the error, and the other lines are a traceback.
                 self._stopped = self._stopped or _limit_error(staged, str(error).partition("\n")[0])
-            spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
+            elapsed_s = self._stopwatch_s() - began_s
+            staged.blocked_s += elapsed_s if long_run is None else 0.0
+            spent_s = min(elapsed_s, QUICK_SCRIPT_S)
             if self._end_s is not None:
                 spent_s += left_s - self._total_left_s()
             staged.script_steps += int(spent_s / STEP_S)

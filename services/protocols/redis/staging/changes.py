@@ -93,8 +93,8 @@ class StagedChanges(Savepoints):
     # Without slots, CPython accesses the attributes of an object more slowly if there are more than 30.
     __slots__ = (
         "_bytes", "_bytes_max", "_find", "_find_script", "_is_partial", "_is_upgraded", "_loaded_before",
-        "_pause_steps", "call", "commands", "context", "database", "intent", "interpreter", "limits", "loaded",
-        "long_run", "misses_script", "names", "now_ms", "on_listing", "on_use", "purpose", "reads_replica",
+        "_pause_steps", "blocked_s", "call", "commands", "context", "database", "intent", "interpreter", "limits",
+        "loaded", "long_run", "misses_script", "names", "now_ms", "on_listing", "on_use", "purpose", "reads_replica",
         "script_steps", "steps", "versions", "wall_ms", "will_be_pinned", "work_steps",
     )  # fmt: skip
 
@@ -144,6 +144,8 @@ class StagedChanges(Savepoints):
         self.versions: dict[str, int] = {}
         #: The command's cost in steps: for running Lua code, and for the work that `spend` counts.
         self.script_steps = self.work_steps = 0
+        #: The real time that the command's scripts have taken, unless this is a long run.
+        self.blocked_s = 0.0
         self._bytes, self._pause_steps = 0, SLICE_STEPS
         #: Whether the command needed a script that this node does not know, and whether it called `replica()`.
         self.misses_script = self.reads_replica = False
@@ -186,7 +188,7 @@ class StagedChanges(Savepoints):
         """Starts the next command, transaction or script."""
         self.versions, self.names, self.call = {}, {}, None
         self.script_steps = self.work_steps = self._bytes = 0
-        self._pause_steps = SLICE_STEPS
+        self._pause_steps, self.blocked_s = SLICE_STEPS, 0.0
         self.misses_script = self.reads_replica = False
         self.intent = Intent()
         self._undo_log, self._loaded_before, self._messages_before = [{}], self.loaded, len(self.messages)

@@ -20,7 +20,7 @@ from ..staging.long_runs import Abandoned, NeedsLongRun
 from ..staging.types import NotUpgraded, RowNotRead, TooMuchWork
 from ..table import COMMANDS, Arguments, Command, find
 from .lock_grants import EXAMINED_MAX, LOCK_COMMANDS, STATUSES, LockCommand, grants_of
-from .messages import CommandRequest, Reply
+from .messages import STALLS_MAX, CommandRequest, Reply
 
 #: Maximum number of commands in a batch. Their work is limited by `SLICE_STEPS`.
 COMMANDS_MAX = 500
@@ -32,6 +32,13 @@ PIECE_BYTES = 256 << 10
 FLUSH_KEYS = b"FLUSH KEYS"
 #: Another such command. It takes a database and a key, and removes some of the due fields of that hash.
 EXPIRE_FIELDS = b"EXPIRE FIELDS"
+#: A command whose scripts run for longer than this without a pause is listed in `Batch.blocking`.
+BLOCKING_S = 0.05
+
+_STALLED = RedisError(
+    f"ERR the command had no effect: it stalled a cache node {STALLS_MAX} times, so it is not run again. "
+    "Split its work, or use shorter strings in its script"
+)
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -72,6 +79,8 @@ class Batch:
         #: The conditions of the write: the versions that each command has read, and `ConditionalWrite.missing`.
         self._versions: list[dict[str, int]] = []
         self.missing: list[tuple[str, int]] = []
+        #: `(request, position of the command, milliseconds)`, also for commands that were undone.
+        self.blocking: list[tuple[CommandRequest, int, int]] = []
         self._is_full = False
         self._clients: dict[tuple[Any, ...], RedisCall] = {}
         #: The lock commands of the current transaction.
@@ -100,6 +109,8 @@ class Batch:
                 obstacle = Verdict.LONG
             except (NotUpgraded, RowNotRead):
                 obstacle = Verdict.UNSUPPORTED
+            if staged.blocked_s > BLOCKING_S:
+                self.blocking.append((request, position, round(1000 * staged.blocked_s)))
             if obstacle is None:
                 self._accept(request, position, reply, outcomes)
             else:
@@ -142,6 +153,8 @@ class Batch:
         request, staged = job.request, self.staged
         if job.preset is not None:
             return [encode(job.preset, request.protocol)]
+        if request.stalls and [*request.stalls.values()].count(position) >= STALLS_MAX:
+            return [encode(_STALLED, request.protocol)]
         try:
             if request.is_transaction:
                 return self._run_transaction(request)

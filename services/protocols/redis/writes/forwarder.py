@@ -6,6 +6,7 @@
 A request is sent to the leader of one term, and no other leader accepts it. Once this node has applied an entry of
 a later term, it has seen every entry that the old leader has committed. A request without a reply has then certainly
 had no effect, and is sent again. So the death of the leader causes no error, and no command runs twice.
+The module `stalls` limits the attempts of a command that has itself ended the term.
 """
 
 import asyncio
@@ -35,6 +36,7 @@ from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, Forwarded
 from .optimistic import OptimisticWriter
 from .pending import OnDone, Pending
 from .receiver import Receiver
+from .stalls import StallReports
 
 #: While this node is connected to a majority, a sent request waits this many request timeouts for progress.
 PATIENCE = 3
@@ -52,6 +54,7 @@ class Forwarder:
         node = self._node = context.nodes[GROUP]
         self._receiver = context.parts[Receiver]
         self._optimistic = OptimisticWriter(context, self._queue)
+        self._stalls = StallReports(context)
         self._loop = asyncio.get_running_loop()
         self._numbers = count(1)
         self._queued: deque[Pending] = deque()
@@ -98,6 +101,11 @@ class Forwarder:
         else:
             self._queue(pending)
 
+    async def _queue_once_reported(self, pending: Pending) -> None:
+        await self._stalls.wait(pending)
+        pending.since_ms = self._node.now_ms()
+        self._queue(pending)
+
     def _queue(self, pending: Pending) -> None:
         node = self._node
         if node.closed is not None:
@@ -141,11 +149,14 @@ class Forwarder:
         decided = {reply.number for reply in self._own(large.replies)} if is_decided else set()
         for number in reversed([number for number in self._sent if number not in decided]):
             pending = self._sent.pop(number)
-            if self._node.closed is None:
+            if self._node.closed is not None:
+                pending.fail(self._node.closed)
+            elif self._stalls.on_lost(pending, self._term):
+                self._context.background.start("wait for stall reports", self._queue_once_reported(pending))
+            else:
                 pending.since_ms = now_ms
                 self._queued.appendleft(pending)
-            else:
-                pending.fail(self._node.closed)
+        self._stalls.ask()
         self._term, self._link, self._withdrawn = term, None, []
 
     def _send(self, leader: str, now_ms: int) -> None:
@@ -159,7 +170,7 @@ class Forwarder:
             else:
                 self._sent[pending.request.number] = pending
                 message.requests.append(pending.request)
-        self._queued, self._withdrawn = deque(), []
+        self._queued, self._withdrawn, self._stalls.leader = deque(), [], leader
         if leader == node.id:
             self._receiver.accept(leader, message)
             self._receiver.on_turn(now_ms)

@@ -6,6 +6,7 @@ key at its first use, so it never has to run again because of another client. Co
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from enum import Enum, auto
 from typing import Any
 
@@ -25,6 +26,7 @@ from ..views import Views
 from .batch import Batch, Job
 from .log_commands import parts_of, refusal_of
 from .reservations import LISTINGS_MAX, Reservations
+from .stalls import SliceWatch
 from .unapplied import Origin
 
 #: A larger part has one large value or element, and is replicated in pieces.
@@ -52,7 +54,9 @@ class LongWrite:
         self.last_index = 0
         #: The result of the entry that has failed, or that would fail.
         self.failure: dict[str, Any] | None = None
-        self._run = LongRun()
+        watch = SliceWatch(context, origin.boot, job.request)
+        # The later phases run none of the client's code, and their steps are bounded.
+        self._run = LongRun(lambda: watch.timing() if self.phase is Phase.RUNNING else nullcontext())
         self._turn: asyncio.Future[None] | None = None
 
     def start(self, interpreter: Interpreter, on_bug: Callable[[Exception], None]) -> None:

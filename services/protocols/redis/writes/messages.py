@@ -15,6 +15,8 @@ from ..resp.replies import NO_ARRAY, OK, Encoded, RedisError
 ONE_WRITER_SINCE = 9
 #: A larger request is sent in sections, because encoding or decoding it at once would block a node.
 SECTION_BYTES, WORD_OVERHEAD_BYTES = 128 << 10, 16
+#: A command that has stalled a leader this many times does not run again.
+STALLS_MAX = 2
 
 
 class Following(IntEnum):
@@ -43,6 +45,9 @@ class CommandRequest(Struct, array_like=True):
     #: Unique within one process of the origin.
     number: int = 0
     following: Following = Following.NOTHING
+    #: For each attempt that has stalled a leader: a unique name, and the position of the command (see `stalls`).
+    #: A leader of log version 9 ignores it.
+    stalls: dict[str, int] | None = None
 
     def size(self) -> int:
         """Returns the size, but stops counting above `SECTION_BYTES`."""

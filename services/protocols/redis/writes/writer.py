@@ -38,6 +38,7 @@ from .log_commands import conditional_write_of
 from .long_write import LongWrite, Phase
 from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, ForwardedRequests
 from .reservations import Reservations
+from .stalls import StallRecords
 from .unapplied import Appended, Origin, Unapplied
 
 #: For this many entries after a full cache has rejected a batch, the origins take turns with one batch at a time. A
@@ -176,6 +177,8 @@ class Writer:
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
         batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
         data, edits = self._fill(batch, origin, is_large_open)
+        for blocking in batch.blocking:
+            self._context.parts[StallRecords].on_blocked(origin.boot, *blocking)
         if data is None or len(data) > BATCH_BYTES_MAX:
             self._long += [(origin, job) for job in batch.jobs]
         elif batch.jobs:
