@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, ClassVar
 
+from tests.released.data.logs.cache_version_9 import CacheVersion9Workload, key_tag
 from tests.released.data.logs.redis_commits import KEEP_EXPIRY, KEEP_VALUE, RedisWorkload
 from tests.released.data.logs.workload import Answer, Request, Step, Workload, request
 
@@ -21,8 +22,11 @@ class CacheWorkload(Workload):
         #: `(key, token)` of recent fill leases.
         self._leases = [("k0", 1)]
         self._redis = RedisWorkload(random, machine)
+        self._version_9 = CacheVersion9Workload(random, machine)
 
     def next(self) -> Request:
+        if self.machine.version >= 9 and self.chance(3):
+            return self._version_9.next()
         if self.machine.version >= REDIS_SINCE and self.chance(3):
             return self._redis.next()
         makers = (self._put, self._put_many, self._commit, self._fill, self._remove, self._incr)
@@ -30,6 +34,7 @@ class CacheWorkload(Workload):
 
     def on_answer(self, asked: Request, answer: Answer) -> None:
         self._redis.on_answer(asked, answer)
+        self._version_9.on_answer(asked, answer)
         key = answer.get("key") or asked.fields.get("key")
         if key and "version" in answer:
             self._versions[key] = answer["version"]
@@ -49,7 +54,7 @@ class CacheWorkload(Workload):
         return self.one_of(None, 600, 8_000)
 
     def _tags(self) -> list[str]:
-        return [f"t{each}" for each in range(3) if self.chance(4)]
+        return [tag for tag in ("t0", "t1", "t2", key_tag("k0"), key_tag("k1")) if self.chance(5)]
 
     def _condition(self, key: str) -> int | None:
         return self.one_of(None, None, None, 0, self._versions.get(key, 0))
@@ -84,7 +89,7 @@ class CacheWorkload(Workload):
             return request("mfill", keys=self._keys(3), node=node)
         if self.chance(4):
             return request("fill", key=key, node=node)
-        claim = self.one_of(None, "", "claim", "claim", "claim")
+        claim = self.one_of(None, "", "claim", "claim", f"claim {key_tag('k0')}")
         return request("fill", key=key, node=node, lease_ms=4_000, asker=node, claim=claim, beside=self.chance(2))
 
     def _remove(self) -> Request:
@@ -105,6 +110,9 @@ class CacheWorkload(Workload):
         yield request("set_limits", limits=[("fill_leases_max", 0)])
         yield request("fill", key="missing", node="n1", lease_ms=4_000, asker="n1", claim="")
         yield from self._large()
+
+    def script_of_version_9(self) -> Iterator[Step]:
+        return self._version_9.script()
 
     def _large(self) -> Iterator[Step]:
         """Each phase handles 1,200 cache lines, while one entry sweeps or evicts at most 1,000."""

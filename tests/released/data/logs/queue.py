@@ -4,10 +4,9 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, ClassVar
 
-from tests.released.data.logs.workload import Answer, Request, Step, Workload, request
+from tests.released.data.logs.queue_version_9 import QueueVersion9Script
+from tests.released.data.logs.workload import WALL_MS, Answer, Request, Step, Workload, request
 
-#: The wall clock of the nodes at the beginning of a log.
-WALL_MS = 1_800_000_000_000
 MESSAGE_FIELDS = ("queue", "payload", "priority", "delay_ms", "ttl_ms")
 MORE_FIELDS = ("group", "dedup_id", "until_done", "headers")
 SETTINGS: dict[str, tuple[Any, ...]] = {
@@ -45,6 +44,7 @@ class QueueWorkload(Workload):
         self._last_id = 1
         self._move_id = 1
         self._wall_ms = WALL_MS
+        self._version_9 = QueueVersion9Script(machine)
 
     def next(self) -> Request:
         self._wall_ms += 100
@@ -52,6 +52,7 @@ class QueueWorkload(Workload):
         return self.random.choices(makers, (11, 10, 12, 5, 2, 2, 2))[0]()
 
     def on_answer(self, asked: Request, answer: Answer) -> None:
+        self._version_9.on_answer(answer)
         new = [(int(each["msg_id"]), each["receipt"]) for each in answer.get("messages", ())]
         self._deliveries = [*self._deliveries, *new][-5:]
         self._last_id = max(self._last_id, int(answer.get("msg_id", 0)))
@@ -112,13 +113,14 @@ class QueueWorkload(Workload):
 
     def _settle(self) -> Request:
         delivery, reason = self._delivery(), self.one_of("", "failed")
+        last_attempt = self.one_of(None, True, False)
         return self.one_of(
             request("ack", **delivery),
             request("ack_batch", messages=self._deliveries[-2:]),
             request("ack_then", **delivery, **self._batch()),
             request("nack", **delivery, delay_ms=self.one_of(0, 0, 600), unseen=self.chance(3), reason=reason),
             request("nack", **delivery),
-            request("extend", **delivery, visibility_ms=self.one_of(0, 4_000)),
+            request("extend", **delivery, visibility_ms=self.one_of(0, 4_000), last_attempt=last_attempt),
             request("reject", **delivery, reason=reason),
             request("reject", **delivery),
             request("cancel", msg_ids=[delivery["msg_id"], self._last_id]),
@@ -139,11 +141,18 @@ class QueueWorkload(Workload):
             dead_letter_queue = self.one_of(None, "", "q2") if queue != "q2" else None
             return request("config", queue=queue, dead_letter_queue=dead_letter_queue, **settings)
         if kind < 10:
-            return request("redrive", queue=queue, before_id=before_id, ids=self.one_of((), (), self._rejected))
+            ids = self.one_of((), (), self._rejected)
+            return self._step("redrive", queue=queue, before_id=before_id, ids=ids, after_id=after_id)
         if kind < 11:
             states = sorted(self.random.sample(range(4), self.one_of(1, 2, 4)))
-            return request("purge", queue=queue, states=states, before_id=before_id, after_id=after_id)
-        return request("delete", queue=queue, force=self.chance(2), before_id=before_id, after_id=after_id)
+            return self._step("purge", queue=queue, states=states, before_id=before_id, after_id=after_id)
+        return self._step("delete", queue=queue, force=self.chance(2), before_id=before_id, after_id=after_id)
+
+    def _step(self, op: str, **fields: Any) -> Request:
+        """Returns a step of a sweep, alone or as the start of a replicated sweep. `fields` are in their log order."""
+        if self.machine.version >= 9 and self.chance(2):
+            return request("start_sweep", op=op, fields=[*fields.values()])
+        return Request(op, fields)
 
     def _schedule(self) -> Request:
         name, now_ms = self.one_of("s0", "s1"), self._wall_ms
@@ -159,6 +168,7 @@ class QueueWorkload(Workload):
         return request(
             "schedule", name=name, **dict(zip(MESSAGE_FIELDS, self._message(), strict=True)), cron=cron, zone=zone,
             every_ms=every_ms, missed=self.one_of("none", "last", "all"), since_ms=now_ms, next_ms=now_ms + 500,
+            group=self.one_of("", "g0"), dedup_id=self.one_of("", "d0"),
         )  # fmt: skip
 
     def _move(self) -> Request:
@@ -181,6 +191,9 @@ class QueueWorkload(Workload):
         yield from self._many_delays()
         yield from self._crashing_consumer()
         yield from self._large()
+
+    def script_of_version_9(self) -> Iterator[Step]:
+        return self._version_9.steps()
 
     def _redriven(self) -> Iterator[Step]:
         """A dead letter with a `dedup_id` is redriven into a message group that has later messages."""

@@ -6,16 +6,19 @@ The checkout does not need to be installed. Product code is imported only after 
 """
 
 import sys
+from collections.abc import Iterable
 from importlib import import_module
+from itertools import chain
 from pathlib import Path
 from random import Random
 from typing import Any
 
 from tests.released.data.logs.cache import CacheWorkload
+from tests.released.data.logs.key_archive import archived_keys
 from tests.released.data.logs.lock import LockWorkload
 from tests.released.data.logs.queue import QueueWorkload
 from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, with_tuples, write
-from tests.released.data.logs.workload import Request, Workload, request
+from tests.released.data.logs.workload import SNAPSHOT, Request, Step, Workload, request
 
 WORKLOADS: dict[str, type[Workload]] = {"lock": LockWorkload, "queue": QueueWorkload, "cache": CacheWorkload}
 #: The number of random entries at the release's newest log version, and at each older version.
@@ -99,6 +102,21 @@ class Recorder:
                     self._append([(each, None)], with_state=run < 3 or run % SCRIPT_DIGEST_EVERY == 0)
                     previous_op = each.op
 
+    def add_script_of_version_9(self) -> None:
+        self._add_steps(chain(self._workload.script_of_version_9(), archived_keys(self._workload)))
+
+    def _add_steps(self, steps: Iterable[Step]) -> None:
+        """Appends a script that chooses its own snapshots and idempotency keys. Every entry gets a digest."""
+        for step in steps:
+            if isinstance(step, Request):
+                self._append([(step, step.key)])
+            elif isinstance(step, int):
+                self._time_ms += step
+                self._append([])
+            else:
+                assert step == SNAPSHOT, step
+                self.take_snapshot()
+
     def raise_version(self, version: int) -> None:
         self._append([(request("raise_version", version=version), None)])
 
@@ -176,6 +194,11 @@ def record(group: str, seed: int = 0) -> Recording:
         earliest.raise_version(known)
         earliest.add_random(2 * EARLIER_ENTRIES)
         logs.append(earliest.log)
+    if known >= 9:
+        ninth = Recorder(group, "version 9", seed=seed)
+        ninth.raise_version(9)
+        ninth.add_script_of_version_9()
+        logs.append(ninth.log)
     return Recording(known, {op: list(kind.__struct_fields__) for op, kind in rising.commands.items()}, logs)
 
 

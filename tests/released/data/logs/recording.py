@@ -13,6 +13,8 @@ from msgspec import Struct, msgpack
 FOLDER = Path(__file__).parent
 #: The topic of the event that carries the result of a waiting lock request.
 LATE_ANSWER_TOPIC = "lock.told"
+#: The topic of the event that carries the messages for Redis subscribers, including key events.
+MESSAGES_TOPIC = "cache.messages"
 
 
 class Result(Struct, array_like=True):
@@ -24,6 +26,8 @@ class Result(Struct, array_like=True):
     late_answers: list[Any]
     #: Digest of the snapshot after the entry. None if the entry is not checked.
     state: bytes | None
+    #: Digest of the messages that the entry published. None if they are not checked.
+    published: bytes | None = None
 
 
 class Entry(Struct, array_like=True):
@@ -64,23 +68,31 @@ def read(path: Path) -> Recording:
     return msgpack.decode(lzma.decompress(path.read_bytes()), type=Recording)
 
 
-def apply(group: str, machine: Any, context: Any, command: bytes | None, *, with_state: bool) -> Result:
+def apply(
+    group: str, machine: Any, context: Any, command: bytes | None, *, with_state: bool, with_messages: bool = True
+) -> Result:
     """Applies one entry to the `ReplicatedMachine` of any release."""
     answer = machine.advance(context) if command is None else machine.apply(context, command)
     late = [[body.waiter, _comparable(body.answer)] for topic, body in context.events if topic == LATE_ANSWER_TOPIC]
-    return Result(_comparable(answer), late, state_digest(group, machine) if with_state else None)
+    messages = [each for topic, body in context.events if topic == MESSAGES_TOPIC for each in body]
+    published = _digest(msgpack.encode(messages)) if with_messages else None
+    return Result(_comparable(answer), late, state_digest(group, machine) if with_state else None, published)
 
 
 def state_digest(group: str, machine: Any) -> bytes:
-    """Returns a digest of the exact bytes of all snapshot rows. Chunk boundaries do not affect it.
-
-    A two-byte digest keeps the files small. It is enough, because a wrong state stays wrong for many entries.
-    """
-    rows = [row for chunk in machine.snapshot() for row in msgpack.decode(chunk)]
+    """Returns a digest of the exact bytes of all snapshot rows. Chunk boundaries do not affect it."""
+    items = (item for chunk in machine.snapshot() for item in msgpack.decode(chunk))
+    # A list holds a part of a split row.
+    rows = [item[0] if isinstance(item, list) else item for item in items]
     if group == "cache":
         # Each cache line stores when it was last used, so the row order does not matter.
         rows.sort()
-    return blake2b(b"".join(rows), digest_size=2).digest()
+    return _digest(b"".join(rows))
+
+
+def _digest(data: bytes) -> bytes:
+    """Two bytes keep the files small. They are enough, because a wrong rule affects many entries."""
+    return blake2b(data, digest_size=2).digest()
 
 
 def _comparable(answer: Any) -> Any:

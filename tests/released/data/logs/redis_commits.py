@@ -64,7 +64,7 @@ class RedisWorkload(Workload):
 
     def _edit(self, key: str) -> tuple[str, str, str | None, list[Splice]]:
         """The base may be missing, so the second splice only replaces an element that the first one has added."""
-        splices = [_splice(0, 0, self.one_of(2, 3)), _splice(1, 2, self.one_of(0, 1))]
+        splices = [splice(0, 0, self.one_of(2, 3)), splice(1, 2, self.one_of(0, 1))]
         return key, self.one_of(*KINDS), self.one_of(None, key, key, key, KEYS[0]), splices[: self.one_of(1, 2)]
 
     def _subscribe(self) -> Request:
@@ -82,9 +82,9 @@ class RedisWorkload(Workload):
 
     def script(self) -> Iterator[Step]:
         """The first time jump takes a snapshot, which then has each kind of row."""
-        yield from (self._edited(kind, kind, None, _splice(0, 0, 100)) for kind in KINDS)
+        yield from (self._edited(kind, kind, None, splice(0, 0, 100)) for kind in KINDS)
         # This list has three tree levels and several snapshot rows. One element is larger than a row.
-        yield self._edited("long", "list", None, _splice(0, 0, 1_700), (900, 900, [b""], [b"x" * 40_000]))
+        yield self._edited("long", "list", None, splice(0, 0, 1_700), (900, 900, [b""], [b"x" * 40_000]))
         yield self._sent(("lock", b'"owner"', 1_500, (), True), ("counter", b"1", None, (), True))
         yield self._sent(("code", b"1", 1_500, (), False), ("set", KEEP_VALUE, 1_500, (), False))
         yield self._sent(("gone", None, TRANSIENT, (), False), scripts=[b"return 1"])
@@ -92,7 +92,7 @@ class RedisWorkload(Workload):
         yield request("mfill", keys=[*KINDS, "lock"], node="n2")
         yield from (1_000, request("barrier"))
         yield from (self._sent(versions=[("gone", 0)], absent_since=index) for index in (1, self._index))
-        yield self._edited("copy", "list", "long", _splice(30, 1_500, 2), _splice(233, 233, 60))
+        yield self._edited("copy", "list", "long", splice(30, 1_500, 2), splice(233, 233, 60))
         yield from (request("fill", key="copy", node="n3"), request("delete", key="long"), 499, 1)
         yield request("mfill", keys=["lock", "code", "set"], node="n3")
         yield from self._quota()
@@ -113,5 +113,5 @@ class RedisWorkload(Workload):
         return Request("commit", {"versions": (), "changes": changes, **sender, **fields})
 
 
-def _splice(start: int, stop: int, count: int) -> Splice:
+def splice(start: int, stop: int, count: int) -> Splice:
     return start, stop, [b"%d" % each for each in range(count)], [b"\xff" * (each % 3) for each in range(count)]

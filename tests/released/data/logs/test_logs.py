@@ -16,13 +16,14 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
 from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, read, state_digest, with_tuples
 
-RELEASES = ("a6f0564", "34a1b20", "b5d9ecf4")
+RELEASES = ("a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
-#: begins with version 0. `scripted` has rare and large cases.
+#: begins with version 0. `scripted` has rare and large cases. `version 9` has a case for each rule of that version.
 LOGS = [
     ("a6f0564", "rising"), ("a6f0564", "scripted"),
     ("34a1b20", "rising"), ("34a1b20", "scripted"), ("34a1b20", "earliest"),
     ("b5d9ecf4", "rising"), ("b5d9ecf4", "scripted"), ("b5d9ecf4", "earliest"),
+    ("8ce8e026", "rising"), ("8ce8e026", "scripted"), ("8ce8e026", "earliest"), ("8ce8e026", "version 9"),
 ]  # fmt: skip
 #: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
@@ -37,6 +38,7 @@ OUTCOMES = {
         "late acquire_many cancelled",
     },
     ("b5d9ecf4", "lock"): {"drop_waiters more"},
+    ("8ce8e026", "lock"): {"set_limits idempotency_key_reused"},
     ("a6f0564", "queue"): {
         "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
         "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
@@ -50,12 +52,22 @@ OUTCOMES = {
         "receive messages", "receive waiting", "receive replayed", "reach_date ok", "change_delay changed",
         "change_delay more",
     },
+    ("8ce8e026", "queue"): {
+        "start_sweep sweep_id", "start_sweep replayed", "start_sweep in_flight", "start_sweep limit",
+        "start_sweep changed", "start_sweep moved", "start_sweep deleted", "continue_sweep ok",
+    },
     ("a6f0564", "cache"): {
         "put version_mismatch", "put lease_lost", "put replayed", "mput ok", "fill hit", "fill lease", "fill filling",
         "fill replayed", "fill quota", "incr not_an_integer", "incr out_of_range", "invalidate invalidated",
     },
     ("34a1b20", "cache"): {"commit ok", "commit version_mismatch", "commit quota", "commit replayed"},
     ("b5d9ecf4", "cache"): {"commit time_ms", "commit overloaded", "barrier ok", "subscriptions ok"},
+    ("8ce8e026", "cache"): {
+        "begin_large overloaded", "stage_part overloaded", "stage_part version_mismatch", "decide_large ok",
+        "decide_large overloaded", "decide_large quota", "put overloaded", "delete overloaded", "mfill overloaded",
+        "invalidate overloaded", "put quota", "mput quota", "piece overloaded", "joined ok", "joined overloaded",
+        "joined replayed", "clocks ok", "eviction policy", "key_events ok",
+    },
 }  # fmt: skip
 
 each_group = pytest.mark.parametrize("group", SERVICES)
@@ -88,7 +100,8 @@ def all_commands(release: str, group: str) -> Iterator[bytes]:
 def check_entries(group: str, machine: ReplicatedMachine, log: Log, after: int, last: int) -> None:
     for index, entry in enumerate(log.entries[after:last], after + 1):
         context = ApplyContext(index, entry.time_ms)
-        result = apply(group, machine, context, entry.command, with_state=entry.result.state is not None)
+        checked = {"with_state": entry.result.state is not None, "with_messages": entry.result.published is not None}
+        result = apply(group, machine, context, entry.command, **checked)
         assert entry.result == result, f"entry {index}: {entry.command and msgpack.decode(entry.command)!r:.500}"
 
 

@@ -2,10 +2,15 @@
 
 from collections.abc import Iterator
 from random import Random
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar
 
 Answer = dict[str, Any]
 T = TypeVar("T")
+
+#: The wall clock of the nodes at the beginning of a log.
+WALL_MS = 1_800_000_000_000
+#: The step of a script that takes a snapshot.
+SNAPSHOT: Final = "snapshot"
 
 
 class Request(NamedTuple):
@@ -13,14 +18,16 @@ class Request(NamedTuple):
 
     op: str
     fields: dict[str, Any]
+    #: The idempotency key of a request in a script.
+    key: str | None = None
 
 
-def request(op: str, **fields: Any) -> Request:
+def request(op: str, /, **fields: Any) -> Request:
     return Request(op, fields)
 
 
-#: One step of a script: a command, a list of commands for one entry, or a time jump in milliseconds.
-Step = Request | list[Request] | int
+#: One step of a script: a command, a list of commands for one entry, a time jump in milliseconds, or a snapshot.
+Step = Request | list[Request] | int | Literal["snapshot"]
 
 
 class Workload:
@@ -55,3 +62,7 @@ class Workload:
     def script(self) -> Iterator[Step]:
         """Yields cases that random commands rarely reach, and cases that exceed the work limit of one entry."""
         raise NotImplementedError
+
+    def script_of_version_9(self) -> Iterator[Step]:
+        """Yields the cases for the commands and rules that log version 9 added to this service."""
+        yield from ()
