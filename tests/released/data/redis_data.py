@@ -10,6 +10,9 @@ SCRIPT = "return{redis.call('hget',KEYS[1],ARGV[1]),tostring(4/2)}"
 #: A collection of this size has many leaves, and needs several rows of a snapshot.
 LARGE = 600
 DAY_S = 86_400
+LONG_KEY = "k" * 2_000
+#: Empty comments separate the words, because a command is split at spaces.
+LONG_SCRIPT = "for i=1,5000 do redis.call('rpush',KEYS[1],i%7)end".replace(" ", "--[[]]")
 
 
 def commands(text: str) -> list[str]:
@@ -36,6 +39,16 @@ SET lock owner NX EX {DAY_S}; MULTI; INCR jobs:id; LPUSH jobs 1; EXEC; SCRIPT LO
 COPY hash hash DB 15; SELECT 1; SET string other EX {DAY_S}; RPUSH \x00\xff one; SELECT 0
 """)
 
+#: The script takes long enough to become a large commit.
+VERSION_9_WRITES = commands(f"""
+CONFIG SET notify-keyspace-events KEA; CONFIG SET maxmemory-policy volatile-lru; SET {LONG_KEY} 1
+HSET timed a 1 b 2 c 3; HEXPIRE timed {DAY_S} FIELDS 1 a; HPEXPIRE timed 1 FIELDS 1 b; PFADD visitors ann ben
+GEOADD places 106.8 -6.2 jakarta; SETNX claimed owner; EXPIRE claimed {DAY_S}
+EVAL {LONG_SCRIPT} 1 large:commit
+DEL source:invalidated; MULTI; DEL source:extended; EXPIRE extended {DAY_S}; EXEC
+RENAME tagged renamed; SET source:tagged 1
+""")
+
 #: None of these commands changes data. Only the replies to `TTL` depend on the time.
 READS = commands(f"""
 MGET string number \x00\xff code lock jobs:id expired old; DBSIZE; TYPE bitmap; TYPE large:hash; TYPE empty
@@ -45,6 +58,9 @@ HLEN large:hash; HMGET large:hash {_repeated("f{0}")}; SORT_RO large:set; SMISME
 LRANGE large:list 0 -1; ZRANGE large:zset 0 -1 WITHSCORES; ZSCORE large:zset m300; ZRANK large:zset m599
 TTL code; TTL session; TTL lock; PTTL hash; EVALSHA_RO {sha1(SCRIPT.encode()).hexdigest()} 1 session user
 SELECT 1; DBSIZE; GET string; TTL string; LRANGE \x00\xff 0 -1; SELECT 15; KEYS *; HGETALL hash; SELECT 0
+CONFIG GET notify-keyspace-events; CONFIG GET maxmemory-policy; MGET {LONG_KEY} filled invalidated extended renamed
+HGETALL timed; HPEXPIRETIME timed FIELDS 3 a b c; PFCOUNT visitors; GEOHASH places jakarta; TTL claimed
+STRLEN large:string; LLEN large:commit; LRANGE large:commit -9 -1
 """)
 
 

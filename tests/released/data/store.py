@@ -2,8 +2,8 @@
 
     python -m tests.released.data.store RELEASE CHECKOUT
 
-The checkout needs a `.venv`. The command writes one archive for each of `VARIANTS`. An archive contains the data
-directories `n1` to `n3`, a backup of each group, and the release's API responses in the file `STATE`. Extend
+The checkout does not need to be installed. The command writes one archive for each of `VARIANTS`. An archive contains
+the data directories `n1` to `n3`, a backup of each group, and the release's API responses in the file `STATE`. Extend
 `Filling` with the features of each new release. Never regenerate a file that is in the repository.
 """
 
@@ -26,7 +26,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from tests.released.data.redis_data import READS, WRITES, replies
+from tests.released.data.logs.cache_version_9 import key_tag
+from tests.released.data.redis_data import READS, VERSION_9_WRITES, WRITES, replies
 from tests.services.protocols.redis.tools import RedisClient
 
 NODES = ("n1", "n2", "n3")
@@ -68,10 +69,11 @@ class Cluster:
         cluster = ",".join(f"{node}=127.0.0.1:{PORT + number}" for number, node in enumerate(NODES))
         self._nodes = [
             subprocess.Popen(
-                [checkout / ".venv/bin/mufakat", "serve"],
+                [sys.executable, "-m", "services.cli", "serve"],
                 cwd=checkout,
                 env={
                     **os.environ,
+                    "PYTHONPATH": f"{checkout / 'clients' / 'python'}{os.pathsep}{checkout}",
                     "PYTHONDONTWRITEBYTECODE": "1",
                     "MUFAKAT_CLUSTER": cluster,
                     "MUFAKAT_CLUSTER_SECRET": "0123456789abcdef0",
@@ -196,6 +198,34 @@ class Filling:
             assert b"subscribe" in subscriber.recv(100)
         asyncio.run(ask_redis(WRITES))
 
+    def flush_during_a_fill(self) -> None:
+        """Stores a value that was computed before a flush, which log version 9 allows."""
+        lease = self.post("/cache/get", {"key": "filled", "lease_ttl": 60})["lease"]
+        asyncio.run(ask_redis(["SET flushed 1", "FLUSHALL"]))
+        assert self.post("/cache/put", {"key": "filled", "val": 1, "lease": lease})["ok"]
+
+    def version_9(self) -> None:
+        """Uses the features that log version 9 added."""
+        for key in ("invalidated", "extended", "tagged"):
+            self.post("/cache/put", {"key": key, "val": 1, "tags": [key_tag(f"source:{key}")]})
+        asyncio.run(ask_redis(VERSION_9_WRITES))
+        # This value is replicated in pieces.
+        self.post("/cache/put", {"key": "large:string", "val": "x" * 1_600_000})
+        schedule = {"queue": "reports", "payload": 1, "every": 24 * HOUR, "group": "g", "dedup_id": "report"}
+        self.post("/queue/schedule", {"name": "report", **schedule})
+        assert self.push("last", 1)
+        message_id = self.post("/queue/deq", {"queue": "last", "visibility": HOUR})["msg_id"]
+        self.post("/queue/extend", {"msg_id": message_id, "visibility": HOUR, "last_attempt": True})
+        for _ in range(2):
+            self.post("/queue/enq_batch", {"queue": "purged", "messages": [{"payload": 1}] * 510})
+        assert self.post("/queue/purge", {"queue": "purged"}, keyed=True)["purged"] == 1_020
+        # The next key of each group moves the older keys to the archive.
+        for group in GROUPS:
+            self.post("/admin/limits", {"group": group, "limits": {"idempotency_keys_max": 1}})
+        self.post("/lock/acquire", {"key": "newest", "client_id": "a"}, keyed=True)
+        self.post("/queue/push", {"queue": "newest", "payload": 1}, keyed=True)
+        self.post("/cache/incr", {"key": "newest"}, keyed=True)
+
 
 def picture(get: Any) -> Answer:
     """Returns all state that the API exposes. `get(path, **query)` sends a request to a node."""
@@ -227,11 +257,13 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
         folder = Path(name)
         cluster, filling = Cluster(checkout, folder, snapshot_entries), Filling()
         try:
+            filling.flush_during_a_fill()
             filling.queues()
             filling.cache()
             filling.locks()
             filling.version_7()
             filling.version_8(subscriber)
+            filling.version_9()
             for group in GROUPS:
                 (folder / f"{group}.backup").write_bytes(ask("n1", "/admin/backup", group=group)[1])
             held = picture(looked)

@@ -8,13 +8,19 @@ import pytest
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World, open_world
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
+from tests.released.data.store import VARIANTS
 
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=["log", "snapshot"])
+def archives_of(*releases: str) -> pytest.MarkDecorator:
+    names = [f"{release}-{variant}" for release in releases for variant in VARIANTS]
+    return pytest.mark.parametrize("world", names, indirect=True)
+
+
+@pytest.fixture
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
-    state = unpacked(ROOT / f"b5d9ecf4-{request.param}.tar.xz", tmp_path)
+    state = unpacked(ROOT / f"{request.param}.tar.xz", tmp_path)
     world = opened(tmp_path, state["wall_us"])
     with open_world(world):
         world.until(lambda: versions(world) == {KNOWN}, 10, "all groups use the newest log version")
@@ -22,6 +28,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
         assert world.failures == []
 
 
+@archives_of("b5d9ecf4", "8ce8e026")
 def test_writes_find_the_stored_elements(world: World) -> None:
     expected = {
         "HINCRBY large:hash f599 1": 600,
@@ -40,6 +47,19 @@ def test_writes_find_the_stored_elements(world: World) -> None:
     assert expected == dict(zip(expected, redis_replies(world, expected), strict=True))
 
 
+@archives_of("8ce8e026")
+def test_stored_key_tags_and_field_expiries_still_work(world: World) -> None:
+    expected = {
+        "SET source:extended 1": "OK",
+        "GET extended": None,
+        "HPERSIST timed FIELDS 2 a c": [1, -1],
+        "PFADD visitors ann": 0,
+    }
+
+    assert expected == dict(zip(expected, redis_replies(world, expected), strict=True))
+
+
+@archives_of("b5d9ecf4")
 def test_pinned_keys_are_still_not_evicted(world: World) -> None:
     assert asked(world, "/admin/limits", {"group": "cache", "limits": {"lines_max": 60}})["ok"]
 
@@ -49,6 +69,7 @@ def test_pinned_keys_are_still_not_evicted(world: World) -> None:
     assert [[None, None, "owner", "1"], 3] == redis_replies(world, ["MGET string code lock jobs:id", "HLEN hash"])
 
 
+@archives_of("b5d9ecf4", "8ce8e026")
 def test_subscribers_of_the_killed_nodes_are_removed(world: World) -> None:
     def tables() -> list[object]:
         return [node.context.nodes["cache"].machine.inner.subscriptions.tables for node in world.nodes.values()]
