@@ -34,7 +34,7 @@ from tests.released.programs.shell import Shell
 from tests.released.programs.told import Line, differences, read
 from tests.released.programs.using import unused
 
-RELEASES = ("fc3f489", "a6f0564", "34a1b20", "b5d9ecf4")
+RELEASES = ("fc3f489", "a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026")
 PROGRAMS = [program for release in RELEASES for program in programs_of(release)]
 ALONE = [program for program in PROGRAMS if needs_only_a_loop(program)]
 BESIDE_PROCESSES = [
