@@ -5,12 +5,11 @@ The simulator has no processor time, so a freeze at the start of a script stands
 
 import asyncio
 from dataclasses import replace
-from itertools import count
+from itertools import chain, count, repeat
 
 import pytest
 
 from mufakat_server.services.protocols.redis.scripts.lua import Interpreter
-from mufakat_server.services.protocols.redis.staging.long_runs import NeedsLongRun
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
@@ -35,9 +34,7 @@ def stall(world, monkeypatch, *, times=100, is_long=True):
             stalled.append(node.name)
             world.loop.after(0, node.freeze)
             world.loop.after(3_000_000, node.thaw)
-            if staged.long_run is None:
-                staged.blocked_s = 3
-                raise NeedsLongRun
+            self._stopwatch_s = chain([0.0], repeat(3.0)).__next__
         return run(self, staged, *arguments, **options)
 
     monkeypatch.setattr(Interpreter, "run", stalling_run)

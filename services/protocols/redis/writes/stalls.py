@@ -53,7 +53,7 @@ class StallRecords:
     def on_blocked(self, boot: str, request: CommandRequest, position: int, blocked_ms: int) -> bool:
         """Counts a stall if the command has blocked this node long enough to endanger its term. Returns whether
         it did."""
-        if 2 * blocked_ms < self._node.core.config.election_timeout_min_ms:
+        if 2 * blocked_ms < self._context.settings.election_timeout_min_ms:
             return False
         stalls = request.stalls = self._kept[boot, request.number] = request.stalls or {}
         stalls[self._context.new_waiter_id()] = position
