@@ -106,6 +106,7 @@ test-nightly: $(DEV)  ## run what is too slow for .ci/run: more tests, the Docke
 	@$(BIN)/python -m tests.simulation --core --seed 201 --seeds 800
 	@$(BIN)/python -m tests.simulation --seed 21 --seeds 180
 	@$(BIN)/python -m tests.simulation --transactions --seed 21 --seeds 480
+	@$(BIN)/python -m tests.simulation --mixed --seed 21 --seeds 480
 	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000
 	@$(MAKE) --no-print-directory --jobs 1 test-docker sim-selftest sim-shell-selftest
 

@@ -1,6 +1,8 @@
 """Coverage counters for faults, client behaviours and rare situations. A long campaign fails if one stays at zero."""
 
+from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from tests.simulation.busy_host import COUNTERS
+from tests.simulation.mixed.jobs import POPS
 from tests.simulation.plan import BEHAVIOURS, FAULT_WEIGHTS, SPEED_FAULTS
 from tests.simulation.transaction_clients import READS
 
@@ -26,6 +28,30 @@ FAULTS: tuple[str, ...] = (
 OBSERVATIONS: tuple[str, ...] = (
     *(f"transactions: read by {how}" for how in READS),
     *(f"transactions: ended by a {evidence}" for evidence in ("response", "message", "key event")),
+)
+#: These show that the features of mixed seeds have met.
+MEETINGS: tuple[str, ...] = (
+    *(f"mixed: OOM under {policy}" for policy in ("noeviction", "volatile-first", "volatile-lru")),
+    *(f"mixed: eviction by {policy}" for policy in POLICIES if policy != "noeviction"),
+    *(f"mixed: collection evicted by {policy}" for policy in ("allkeys-lru", "volatile-lru")),
+    *(f"mixed: eviction at the {version} version" for version in ("newest", "previous")),
+    *(
+        f"mixed: {cause} {where}"
+        for cause in ("delete", "evict", "expire", "invalidate", "move")
+        for where in ("of a tagged value", "in a large commit")
+    ),
+    *(
+        f"mixed: {reason} of a {what}"
+        for reason in ("write", "deletion", "flush", "tag invalidation", "key tag deletion")
+        for what in ("value", "renamed value", "fill")
+    ),
+    *(f"mixed: late job by {how}" for how in POPS),
+    *(f"mixed: expired lock not {what}" for what in ("granted", "granted in a transaction", "extended")),
+    "mixed: fill stored",
+    "mixed: key tag write of a value",
+    "mixed: late job at a healthy node",
+    "mixed: policy changed",
+    "mixed: version raised among faults",
 )
 SITUATIONS: tuple[str, ...] = (
     *(f"client {manner}" for manner in BEHAVIOURS),

@@ -11,7 +11,7 @@ from mufakat_server.services.simulation.node import Node
 from tests.simulation.busy_host import BusyHost
 from tests.simulation.faults import SLOW_DISK_S, Faults, Undo
 from tests.simulation.large_commits import MOMENTS, moment_at_leader
-from tests.simulation.plan import Plan
+from tests.simulation.plan import CONFINED, Plan
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run
@@ -51,6 +51,8 @@ class Nemesis(Faults):
         #: For each node, the time until which faults may delay its shutdown.
         self._delayed_us: defaultdict[str, int] = defaultdict(int)
         self._busy_host: BusyHost | None = None
+        #: The nodes that a fault has hit so far. A fault that is not `CONFINED` hits all nodes.
+        self._hit: set[str] = set()
 
     def begin(self) -> None:
         plan, world = self._plan, self._world
@@ -208,6 +210,7 @@ class Nemesis(Faults):
     def _meet(self, kind: str) -> list[list[int | None]]:
         """Records which nodes this fault may delay, and returns the new intervals."""
         now_us = self._world.loop.now_us
+        self._hit.update([node.name for node in self._chosen] if kind in CONFINED else self._world.nodes)
         for node in self._chosen:
             if kind in EXCUSE_SLOW_STOP:
                 until_us = now_us + round(2 * self._plan.fault_length_s * 1_000_000) + AFTER_US
@@ -219,6 +222,12 @@ class Nemesis(Faults):
         for node, span in zip(nodes, spans, strict=True):
             self._met[node.name].append(span)
         return spans
+
+    def has_spared(self, node: str) -> bool:
+        """Returns True if the node and a majority have been healthy since the start of the run."""
+        plan = self._plan
+        is_quiet = not (plan.load or plan.sleep_s or plan.lost_frames or plan.late_us)
+        return is_quiet and node not in self._hit and 2 * len(self._hit) < plan.node_count
 
     def was_affected(self, node: str, since_us: int) -> bool:
         """Returns True if a fault may have delayed the node's response to a request sent at `since_us`."""

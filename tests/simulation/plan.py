@@ -9,6 +9,8 @@ from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.requests.flow_control import CONTENDED_QUOTA, QUOTA
 from mufakat_server.services.protocols.redis.staging.changes import SLICE_STEPS
 from tests.simulation.busy_host import draw_load
+from tests.simulation.mixed.mix import CLIENTS as MIXED_CLIENTS
+from tests.simulation.mixed.mix import Mix, draw_mix
 
 #: The kinds of faults, each with its weight if it is enabled.
 FAULT_WEIGHTS = {
@@ -43,6 +45,11 @@ FAULT_WEIGHTS = {
     "member_joins": 1,
     "other_lease": 2,
 }
+#: Faults after which the other nodes must still give their clients a result, if they are a majority.
+CONFINED = frozenset({
+    "kill", "kill_leader", "stop", "stop_leader", "power_off", "freeze", "freeze_leader", "suspend", "cut_node",
+    "cut_leader", "other_lease",
+})  # fmt: skip
 #: Bandwidth faults, with the share of seeds that enable them, in permille. They use a separate random number
 #: generator, so they do not change the rest of a plan.
 SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
@@ -110,6 +117,13 @@ SIZES = {
 SERVICES = ("lock", "queue", "cache")
 #: In place of a service: nodes host the cache, and only the clients of `transaction_clients.py` run.
 TRANSACTIONS = "transactions"
+#: In place of a service: nodes host the cache, and only the clients of `tests.simulation.mixed` run.
+MIXED = "mixed"
+#: Further `SIZES` of mixed seeds. With them, dead lines stay for a while, and eviction takes several entries.
+MIXED_SIZES = {
+    "cache.replicated.expiry_and_invalidation.SWEPT_PER_ENTRY_MAX": (1, None),
+    "cache.replicated.expiry_and_invalidation.EVICTED_PER_ENTRY_MAX": (2, None),
+}
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)
 #: Faults that are disabled in runs with the cache. Read leases assume a bounded difference between clock rates at
 #: all times (docs/coherence.md). If the holder's clock stops, the holder keeps serving after the leader considers
@@ -136,7 +150,7 @@ class Plan(SimpleNamespace):
         request_ms = random.choice((600, 1_200, 1_800))
         self.seed = seed
         self.node_count = random.choice((1, 2, 3, 3, 3, 3, 3, 3, 5))
-        self.groups = ("cache",) if group == TRANSACTIONS else (group,) if group else groups
+        self.groups = ("cache",) if group in (TRANSACTIONS, MIXED) else (group,) if group else groups
         #: Environment variables of the nodes.
         self.settings = {
             "MUFAKAT_HEARTBEAT_MS": str(heartbeat_ms),
@@ -180,11 +194,17 @@ class Plan(SimpleNamespace):
         self._draw_extras(seed)
         if group == TRANSACTIONS:
             self._keep_only_transactions()
+        #: The further choices of a mixed seed.
+        self.mix: Mix | None = None
         self._draw_sizes(seed)
+        if group == MIXED:
+            self._mix_features()
         self._draw_host(seed)
 
     @property
     def all_clients(self) -> int:
+        if self.mix:
+            return len(MIXED_CLIENTS)
         return self.client_count + self.collection_clients + self.transaction_clients
 
     @property
@@ -200,6 +220,21 @@ class Plan(SimpleNamespace):
         self.think_s, self.fault_gap_s = min(self.think_s, 0.1), min(self.fault_gap_s, 0.8)
         self.late_us = Random(f"plan {self.seed}, late").choice((0, 20_000, 40_000, 80_000))
         self.manners.pop("sends_much", None)
+
+    def _mix_features(self) -> None:
+        """Replaces the clients, and makes the run short."""
+        random = Random(f"plan {self.seed}, mix")
+        self.mix = draw_mix(random)
+        self.client_count = self.collection_clients = self.transaction_clients = 0
+        self.node_count = random.choice((1, 3, 3, 3, 3, 3, 3, 5))
+        self.duration_s, self.silence_s, self.think_s = 3.0, 0.0, random.choice((0.04, 0.08))
+        self.fault_gap_s = min(self.fault_gap_s, 0.8)
+        self.manners.pop("sends_much", None)
+        if self.mix.is_calm:
+            self.faults = {kind: weight for kind, weight in FAULT_WEIGHTS.items() if kind in CONFINED}
+            self.fault_gap_s, self.fault_length_s, self.lost_frames, self.late_us = 2.0, 2.5, 0.0, 0
+        if self.sizes:
+            self.sizes |= {name: size for name, choices in MIXED_SIZES.items() if (size := random.choice(choices))}
 
     def _draw_sizes(self, seed: int) -> None:
         """Makes large commits frequent, together with changes of the leader and snapshots."""
@@ -227,7 +262,9 @@ class Plan(SimpleNamespace):
         """Draws the load, the sleep and the clock jumps of the host, and whether the timeouts adapt."""
         random, settings = Random(f"plan {seed}, host"), self.settings
         adapts = random.random() < 0.5
-        self.load = load = draw_load(seed)
+        load = draw_load(seed)
+        # A load without faults needs a long run, and would add nothing to a mixed seed.
+        self.load = load = None if self.mix and load and load.is_alone else load
         #: All nodes are suspended once for this long. 0 means never.
         self.sleep_s = random.choice(SLEEPS_S) if random.random() < SLEEP_SHARE else 0.0
         if random.random() < JUMPS_SHARE:
@@ -240,6 +277,9 @@ class Plan(SimpleNamespace):
             self.think_s = max(self.think_s, 0.1)
             # A load that grew during a sleep would be a sudden change for the nodes.
             self.sleep_s = 0.0 if load.grows else random.choice((0.0, *SLEEPS_S))
+        if self.mix and self.mix.is_calm:
+            self.load, self.sleep_s = None, 0.0
+            self.faults.pop("clock_jumps", None)
         settings["MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS"] = "5000" if adapts else "0"
 
     def _draw_extras(self, seed: int) -> None:

@@ -16,6 +16,7 @@ import gc
 import traceback
 import zlib
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -38,11 +39,12 @@ from tests.simulation.large_commits import large_commits_counted
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
 from tests.simulation.lock_scenarios import host_sleeps_while_a_lock_is_held, node_dies_while_its_client_waits
+from tests.simulation.mixed.workload import Workload
 from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.node_invariants import NodeInvariants
 from tests.simulation.operator import Operator
-from tests.simulation.plan import TRANSACTIONS, Plan
+from tests.simulation.plan import MIXED, TRANSACTIONS, Plan
 from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
 from tests.simulation.queue_history import Record as QueueRecord
 from tests.simulation.queue_scenarios import trials_of
@@ -107,6 +109,7 @@ class Run:
         self.caches = CacheRecord()
         self.collections = CollectionRecord()
         self.transactions = TransactionRecord()
+        self.mixed = Workload(self, plan.mix) if plan.mix else None
         self.failed: str = ""
         self.detail: str = ""
         self.world.on_exit = self._on_exit
@@ -174,24 +177,11 @@ class Run:
         self.set_links()
         world.start()
         self._until(self.world.all_serve, START_S, "all nodes serve")
+        if self.mixed:
+            self._until_told(*self.mixed.first_probe())
+            self.mixed.begin()
         self.phase = "faults"
-        for number in range(plan.all_clients):
-            if number in self.left_out.clients:
-                continue
-            group = plan.groups[number % len(plan.groups)]
-            if number < plan.client_count:
-                client = CLIENTS[group](self, f"{group}{number}")
-            elif number < plan.client_count + plan.collection_clients:
-                client = CollectionClient(self, f"redis{number}")
-            else:
-                client = TransactionClient(self, f"t{number}")
-            self.clients.append(client)
-            client.start()
-        if "queue" in plan.groups:
-            # Add them to `clients`, so that the run waits for their last requests before it checks the results.
-            self.clients += (self.schedules, self.moves)
-            self.schedules.start()
-            self.moves.start()
+        self._start_clients()
         self.set_links()
         self._inject_faults()
         if plan.silence_s:
@@ -224,6 +214,30 @@ class Run:
         check_caches(self)
         check_collections(self)
         check_transactions(self)
+        if self.mixed:
+            self.mixed.check()
+
+    def _start_clients(self) -> None:
+        plan = self.plan
+        for number in range(plan.all_clients):
+            if number in self.left_out.clients:
+                continue
+            group = plan.groups[number % len(plan.groups)]
+            if self.mixed:
+                client = self.mixed.new_client(number)
+            elif number < plan.client_count:
+                client = CLIENTS[group](self, f"{group}{number}")
+            elif number < plan.client_count + plan.collection_clients:
+                client = CollectionClient(self, f"redis{number}")
+            else:
+                client = TransactionClient(self, f"t{number}")
+            self.clients.append(client)
+            client.start()
+        if "queue" in plan.groups:
+            # Add them to `clients`, so that the run waits for their last requests before it checks the results.
+            self.clients += (self.schedules, self.moves)
+            self.schedules.start()
+            self.moves.start()
 
     def _inject_faults(self) -> None:
         plan = self.plan
@@ -279,6 +293,8 @@ class Run:
         if self.plan.transaction_clients:
             reader = TransactionClient(self, "final reader")
             self._until_told(reader, reader.read_all, "the keys of the transactions are read")
+        for last_probe in self.mixed.last_probes() if self.mixed else ():
+            self._until_told(*last_probe)
         if "cache" in self.plan.groups and self.plan.client_count:
             caches = CacheProbe(self)
             for try_out in CACHE_TRIALS:
@@ -370,13 +386,14 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
     # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()
-    outcome = Outcome(seed, " --transactions" * (group == TRANSACTIONS) + left_out.options(), left_out=left_out)
+    outcome = Outcome(seed, f" --{group}" * (group in (TRANSACTIONS, MIXED)) + left_out.options(), left_out=left_out)
     run = Run(Plan(seed, group), left_out)
     world = run.world
     try:
         with (
             captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
             replicas_checked(run), large_commits_counted(world), frames_lost(run),
+            run.mixed.applied() if run.mixed else nullcontext(),
         ):  # fmt: skip
             run.run()
     except WorldFailed as error:

@@ -43,9 +43,11 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("
         "--core --seeds 20",
         "--seeds 1",
         "--transactions --seeds 2",
+        "--mixed --seeds 3",
         pytest.param("--core --seed 21 --seeds 180", marks=long),
         pytest.param("--seed 2 --seeds 19", marks=long),
         pytest.param("--transactions --seed 3 --seeds 18", marks=long),
+        pytest.param("--mixed --seed 4 --seeds 17", marks=long),
     ],
 )
 def test_seeds_pass_all_checks(arguments):
@@ -86,7 +88,8 @@ def test_core_seed_does_not_depend_on_the_python_hash_seed():
 
 
 @pytest.mark.parametrize(
-    "arguments", ["--bug no_noop", "--trace", "--core --shrink", "--seeds 0", "--transactions --core"]
+    "arguments",
+    ["--bug no_noop", "--trace", "--core --shrink", "--seeds 0", "--transactions --core", "--mixed --core"],
 )
 def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
     """Otherwise the run would report success for something that it did not check."""

@@ -1,0 +1,34 @@
+"""Draws the choices that only a mixed seed has."""
+
+from dataclasses import dataclass
+from random import Random
+
+from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
+
+#: The log has the newest version, stays at the previous one, or is raised from it during the run.
+NEWEST, PREVIOUS, RAISED = VERSIONS = ("newest", "previous", "raised")
+#: Choices for the limit that makes the cache full.
+LIMITS = (("lines_max", 16), ("lines_max", 24), ("lines_max", 40), ("bytes_max", 12_000), ("bytes_max", 20_000))
+#: The role of each client.
+CLIENTS = ("values", "values", "values", "jobs", "jobs", "jobs", "locks", "locks", "administrator")
+
+
+@dataclass(frozen=True, slots=True)
+class Mix:
+    #: The first eviction policy, and the first limit with its value.
+    policy: str
+    limit: tuple[str, int]
+    #: True if the administrator changes both during the run.
+    is_changing: bool
+    #: One of `VERSIONS`.
+    version: str
+    #: With `RAISED`: the share of the fault phase after which the leader may raise the version.
+    raised_after: float
+    #: True if the only faults are a few `CONFINED` ones, so that most nodes stay healthy.
+    is_calm: bool
+
+
+def draw_mix(random: Random) -> Mix:
+    policy, limit = random.choice(tuple(POLICIES)), random.choice(LIMITS)
+    is_changing, is_calm = random.random() < 0.4, random.random() < 0.35
+    return Mix(policy, limit, is_changing, random.choice(VERSIONS), random.uniform(0.0, 0.6), is_calm)
