@@ -118,6 +118,8 @@ def test_every_planted_bug_matches_the_source():
         "link_ends_at_an_odd_error",
         "told_before_it_is_synced",
         "read_waits_only_for_its_own_key",
+        "late_reply_replaces_a_whole_transaction",
+        "view_of_the_leader_ignores_key_tags",
     ],
 )
 def test_a_planted_bug_is_caught(name):

@@ -22,11 +22,11 @@ ALL = {(DELETE, "view"), (WRITE, "view"), (TAG, "tag"), (DELETE, "user"), (WRITE
 OTHERS = {(DELETE, "moved"), (DELETE, "other"), (TAG, "other")}
 
 
-def invalidations_of(stored: dict[str, int], *, version=10, leased_us=100, key="view", read_us=30):
+def invalidations_of(stored: dict[str, int], *, leased_us=100, key="view", read_us=30):
     """Returns the invalidations from 10 to 20 us after which a read of the value is reported."""
     found = set()
     for kind, name in ALL | OTHERS:
-        value = Value("view", ("tag", key_tag("user")), version, leased_us)
+        value = Value("view", ("tag", key_tag("user")), leased_us)
         record = ValueRecord({"old": value}, [Invalidation(kind, name, 10, 20)], [Read(key, "old", read_us)])
         for each, at_us in stored.items():
             record.on_stored(each, "old", at_us)
@@ -44,16 +44,15 @@ def test_a_concurrent_write_or_read_is_not_reported():
     assert invalidations_of({"view": 5}, read_us=15) == set()
 
 
-@pytest.mark.parametrize(("version", "survived"), [(9, {(WRITE, "user"), (FLUSH, "")}), (10, {(WRITE, "user")})])
-def test_a_running_fill_must_not_survive_its_invalidations(version, survived):
-    assert invalidations_of({"view": 25}, version=version, leased_us=5) == ALL - survived
+def test_a_running_fill_may_survive_only_a_write_of_its_key_tag():
+    assert invalidations_of({"view": 25}, leased_us=5) == ALL - {(WRITE, "user")}
 
 
-@pytest.mark.parametrize(("version", "tags"), [(9, set()), (10, {(TAG, "tag"), (DELETE, "user"), (WRITE, "user")})])
-def test_a_renamed_value_keeps_its_tags_from_version_10(version, tags):
-    found = invalidations_of({"view": 3, "moved": 5}, version=version, key="moved")
+def test_a_renamed_value_keeps_its_tags():
+    by_tags = {(TAG, "tag"), (DELETE, "user"), (WRITE, "user")}
 
-    assert found == {(DELETE, "moved"), (FLUSH, ""), *tags}
+    assert invalidations_of({"view": 3, "moved": 5}, key="moved") == {(DELETE, "moved"), (FLUSH, ""), *by_tags}
+    assert invalidations_of({"view": 3, "moved": 15}, key="moved") == by_tags
 
 
 def test_a_read_follows_the_invalidations_of_its_own_pipeline():

@@ -11,8 +11,6 @@ from math import inf
 
 from mufakat_server.services.cache.replicated.tables.key_tags import key_tag
 
-#: The log version from which a flush ends running fills, and `RENAME` keeps tags.
-COMPLETE_SINCE = 10
 #: The kinds of invalidations. `WRITE` and `DELETE` also invalidate the key tag of their key.
 WRITE, DELETE, TAG, FLUSH = "write", "deletion", "tag invalidation", "flush"
 
@@ -21,8 +19,6 @@ WRITE, DELETE, TAG, FLUSH = "write", "deletion", "tag invalidation", "flush"
 class Value:
     key: str
     tags: tuple[str, ...] = ()
-    #: A log version that was in force before the write, or the read that took its fill lease, was requested.
-    version: int = 0
     #: When the client received its fill lease. That read has announced the value's key tag.
     leased_us: float = inf
     is_rejected: bool = False
@@ -61,19 +57,14 @@ class ValueRecord:
     def reason(self, invalidation: Invalidation, key: str, text: str) -> str:
         """Returns why the invalidation removes the value `text` from `key`, or "" if it need not."""
         value, kind, name, asked_us = self.values[text], invalidation.kind, invalidation.name, invalidation.asked_us
-        is_moved, is_complete = key != value.key, value.version >= COMPLETE_SINCE
         was_here = self.stored_us[key, text] < asked_us
         was_stored = was_here or self.stored_us[value.key, text] < asked_us
         was_leased = value.leased_us < asked_us
-        if kind == FLUSH:
-            # A flush is not atomic, so a concurrent `RENAME` can save a value.
-            return kind if was_here or (was_leased and is_complete and not is_moved) else ""
-        if kind != TAG and name == key and (was_here or (was_leased and not is_moved)):
-            return kind
-        if is_moved and not is_complete:
-            return ""
         if kind == TAG:
             return kind if name in value.tags and (was_stored or was_leased) else ""
+        if kind == FLUSH or name == key:
+            # A flush is not atomic, so a concurrent `RENAME` can save a value.
+            return kind if was_here or (was_leased and key == value.key) else ""
         # A write may come from the computation of the value, so only a deletion ends a fill.
         is_old = was_stored or (was_leased and kind == DELETE)
         return f"key tag {kind}" if value.tags and is_old and key_tag(name) in value.tags else ""

@@ -66,12 +66,11 @@ class ValueUser(MixedClient):
     # Actions
 
     async def _put(self) -> None:
-        await self._put_view(self.random.choice(VIEWS), self._any_tags(), self.workload.replicas.version)
+        await self._put_view(self.random.choice(VIEWS), self._any_tags())
 
     async def _fill(self) -> None:
         """Computes a missing value under a fill lease. Sometimes something is invalidated meanwhile."""
-        key, tags, version = self.random.choice(VIEWS), self._any_tags(), self.workload.replicas.version
-        asked_us = self.now_us
+        key, tags, asked_us = self.random.choice(VIEWS), self._any_tags(), self.now_us
         told = await self.ask("/cache/get", {"key": key, "lease_ttl": LEASE_S}, key=self.new_key() + tags[-1])
         self._on_read(key, asked_us, told)
         if "lease" not in told:
@@ -80,7 +79,7 @@ class ValueUser(MixedClient):
         await asyncio.sleep(self.random.random() * COMPUTE_S)
         if self.random.random() < 0.4:
             await self.random.choice((self._invalidate, self._change, self._flush))()
-        is_stored = await self._put_view(key, tags, version, (told["lease"], leased_us))
+        is_stored = await self._put_view(key, tags, (told["lease"], leased_us))
         self.world.count(f"mixed: fill {'stored' if is_stored else 'rejected'}")
         await self._read(key)
 
@@ -164,12 +163,10 @@ class ValueUser(MixedClient):
 
     # Requests
 
-    async def _put_view(
-        self, key: str, tags: tuple[str, ...], version: int, lease: tuple[int, int] | None = None
-    ) -> bool:
+    async def _put_view(self, key: str, tags: tuple[str, ...], lease: tuple[int, int] | None = None) -> bool:
         """`lease` has the token and the time of its arrival. Returns True if the value was stored."""
         text, asked_us = self.new_value(), self.now_us
-        value = self._record.values[text] = Value(key, tags, version)
+        value = self._record.values[text] = Value(key, tags)
         body: dict[str, Any] = {"key": key, "val": text, "tags": tags, "ttl": self.random.choice(TTLS_S)}
         if lease is not None:
             body["lease"], value.leased_us = lease
