@@ -87,15 +87,24 @@ class LeaseStopsFirst(Observer):
 
 
 class LeasesGranted(Observer):
-    """A leader grants no read lease that outlasts its own lease, and no lease to a node that lags behind.
+    """A leader grants no read lease that outlasts its own lease, and none that lets a node lag for long.
 
     The leader's own lease ends one lease duration after the latest heartbeat round that a quorum acknowledged.
     After that, another leader may exist. The quorum is that of the configuration at the time of the grant. The
     grant stays valid if the configuration changes later in the same turn: the majorities of consecutive
     configurations overlap (thesis 4.1), so every new majority has a member that still supports this leader.
 
-    A node that had no lease for a while may have stale values. Before it gets a lease, it must have applied the
-    leader's no-op and all entries that were committed more than one lease duration plus one election timeout ago.
+    The holder must have applied the leader's no-op. If it lacks a later entry, its lease must end within two lease
+    durations (2L) after that entry's commit. Rules 1 and 6 of `raft.core.leases` promise this: the entry was
+    committed after the heartbeat M, and the lease ends by M + 2L.
+
+    So the limit applies to the end of the lease, and not to the time of the grant. After a pause of the leader, M is
+    old. A node that lacks an old entry then gets the short rest of the 2L. No stale read follows:
+
+    - If the node caches a value that the entry replaced, the entry is not released while the node has a lease, and
+      that includes the new lease. If it was released after an earlier lease had expired, rule 5 forbids the grant.
+    - Only the read of a missing key does not wait for a release. It waits until the removal is 3L old, and the lease
+      has ended by then.
     """
 
     section = "design: the cache's coherence protocol; known bug 70"
@@ -131,12 +140,13 @@ class LeasesGranted(Observer):
             beyond_ms = core.now_ms + grant[1] - election.quorum_contact_ms(core) - core.config.lease_ms
             if beyond_ms > 0 and not is_changed:
                 self.fail(f"{node.id} grants {holder} a lease that ends {beyond_ms} ms after its own")
-            needed, progress = self._needed(node), core.progress.get(holder)
+            needed, progress = self._needed(node, core.now_ms + grant[1]), core.progress.get(holder)
             if progress is not None and progress.applied_index < needed:
                 self.fail(f"{node.id} grants {holder} a lease, which has not applied {needed}")
 
-    def _needed(self, node: Replica) -> Index:
+    def _needed(self, node: Replica, until_ms: int) -> Index:
+        """Returns the index that the holder of a lease that ends at `until_ms` must have applied."""
         core = node.core
-        since_ms = core.now_ms - core.config.lease_ms - core.config.election_timeout_min_ms
+        since_ms = until_ms - 2 * min(core.config.lease_ms, core.configurations.at(core.log.commit_index).lease_ms)
         commits = self._commits.get((node.id, node.boots), ())
         return max(core.term_start_index, *(index for at_ms, index in commits if at_ms <= since_ms), 0)

@@ -74,6 +74,12 @@ BUGS = (
         "0",
     ),
     Bug(
+        "lagging_node_gets_a_full_lease_after_a_pause",
+        "raft.core.leases:on_ack",
+        "raft.leases.marked_ms + 2 * lease_ms",
+        "raft.now_ms + 2 * lease_ms",
+    ),
+    Bug(
         "lease_comes_before_the_noop",
         "raft.core.leases:on_ack",
         "raft.opening_index, raft.leases.needed_index(node), raft.configurations.index_at(commit_index)",
