@@ -13,6 +13,12 @@ STALL_MS = 200
 EARLY_MS_MAX = 25
 
 
+def unnoticed_jump_ms(heartbeat_ms: int) -> int:
+    """Returns the longest jump of a leader's clock that may not count as a pause. Such a jump skips the whole wait
+    for the next deadline, and then the leader wakes only `LATE_MS` late."""
+    return min(heartbeat_ms, WAKE_MS) + LATE_MS
+
+
 class Alarm:
     """Calls `wake` at the deadline that was last passed to `set`.
 

@@ -27,6 +27,7 @@ from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Tasks, measure_loop_lag
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.alarm import unnoticed_jump_ms
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
@@ -404,6 +405,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_limit_ms=settings.election_timeout_limit_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
+            lease_margin_ms_min=unnoticed_jump_ms(settings.heartbeat_ms),
             # Limits the log that the leader keeps for a follower that is receiving a snapshot. When the transfer
             # starts, the log after the snapshot may be `snapshot_bytes` long. Twice that leaves room for new writes.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),

@@ -263,7 +263,10 @@ class Settings:
         bounds=(100, 60_000),
     )
     cache_lease_drift_percent: int = _setting(
-        5, "Maximum difference in clock rate between two nodes.", bounds=(0, 50)
+        5,
+        "Margin for clock errors that the cache leader adds to a read lease, in percent of the lease. With the "
+        "default heartbeat, the margin is at least 70 ms.",
+        bounds=(0, 50),
     )
     cache_policy: str = _setting(
         "lru",

@@ -8,7 +8,7 @@ from .types import NodeId
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
     """Limits and timeouts of one core. All nodes of a group should use the same timeouts, but safety does not
-    depend on that. Safety needs only that clock rates differ by at most the smallest `lease_drift_percent`."""
+    depend on that. Only read leases make an assumption about clocks (`raft.core.leases`)."""
 
     id: NodeId
     heartbeat_ms: int = 50
@@ -26,6 +26,9 @@ class CoreConfig:
     lease_ms: int = 0
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5
+    #: The leader waits at least this long beyond the end of a lease, however small the drift of that lease is. It
+    #: must cover the longest jump of the leader's clock that the driver may not report as a pause.
+    lease_margin_ms_min: int = 0
     #: How long the leader holds back a new commit index, to send it with the next entries; 0 disables all delays.
     #: This halves the messages per write under load. A follower gets the index at once if a client waits for it
     #: there. If no client has waited there recently, the index is held back longer, until the next heartbeat.

@@ -9,13 +9,17 @@ docs/coherence.md has the safety argument. Leases are enabled only if the settin
     Q   the send time of the leader's latest round of AppendEntries that a quorum has acknowledged
     M   the time of the leader's second-last heartbeat
 
+The *margin* of a lease is `lease_drift_percent` of its duration, but at least `lease_margin_ms_min`. The rules assume
+that no clock gains more than the margin on another clock during one lease, except by the pauses of rule 9. Only the
+waiting leader applies the margin, with its own settings. So no message has it, and nodes need not agree on it.
+
 1. Every lease, including the leader's own, ends by both of these times:
    - Q + L, so that a leader that has lost its quorum cannot extend leases (rule 7 relies on this);
    - M + 2L, so that a node that lacks an entry committed after M serves old values only for a limited time.
 2. A follower sends reply number k at time s on its clock, and the leader receives it at time R on its own clock.
    - The leader's next message grants a lease of duration d for reply k. d is L, or less if rule 1 limits R + d.
-   - The follower serves until s + d. The leader assumes that the lease lasts until R + d(1 + drift). The leader's
-     estimate is never too early, because s is before R. `drift` allows for clocks that run at different rates.
+   - The follower serves until s + d. The leader assumes that the lease lasts until R + d + margin. The leader's
+     estimate is never too early, because s is before R.
    - The follower never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
 3. Nodes may have different `lease_ms` settings. The duration in the configuration bounds all leases: a leader
    raises it before granting longer leases, and lowers it only after they have expired. So a new leader knows how
@@ -27,11 +31,12 @@ docs/coherence.md has the safety argument. Leases are enabled only if the settin
 6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a lagging node could
    keep renewing its lease, and the responses that wait for this node could be withheld forever.
 7. A new leader does not know which leases earlier leaders granted. It assumes that every node, including a recently
-   removed node, holds a lease until L(1 + drift) after the election.
+   removed node, holds a lease until L + margin after the election.
 8. A new server may reuse the id of a removed server. The leader still waits until the removed server's lease
    expires, whatever the new server reports.
 9. A node cannot tell a pause from a forward jump of its clock. Its own lease keeps running during a pause. When it
-   waits for another node's lease to expire, it adds its `JUMPS_MAX` longest pauses to the wait.
+   waits for another node's lease to expire, it adds its `JUMPS_MAX` longest pauses to the wait. A short jump
+   is not reported as a pause, so the margin must cover it.
 """
 
 from . import election
@@ -46,17 +51,21 @@ def longest_ms(raft: Server) -> int:
 
 
 def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """Returns L(1 + drift), plus 2 ms for clock rounding. Here L is the larger of the configuration's value and this
+    """Returns L + margin, plus 2 ms for clock rounding. Here L is the larger of the configuration's value and this
     node's setting. The setting counts because an older release did not record L in the configuration."""
     lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
-    return lease_ms + lease_ms * raft.config.lease_drift_percent // 100 + 2
+    return lease_ms + _margin_ms(raft, lease_ms) + 2
+
+
+def _margin_ms(raft: Server, duration_ms: int) -> int:
+    return max(duration_ms * raft.config.lease_drift_percent // 100, raft.config.lease_margin_ms_min)
 
 
 def removal_unknown_ms(raft: Server) -> int:
     """Returns how long another node may still serve a cached value after this node has applied a deletion.
 
     If the other node has a lease but lacks the deletion, the deletion was committed after M (rule 6). The lease ends
-    by M + 2L (rule 1), which is at most 2L from now. The result is 3L, to leave a margin for clock drift.
+    by M + 2L (rule 1), which is at most 2L from now. The result is over 3L, because the clocks may differ.
     """
     return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
 
@@ -93,8 +102,8 @@ def on_ack(raft: Server, node: NodeId, reply: int) -> None:
     until_ms = min(election.quorum_contact_ms(raft) + lease_ms, raft.leases.marked_ms + 2 * lease_ms)
     duration_ms = min(lease_ms, until_ms - received_ms)
     if duration_ms > 0:
-        drift_ms = duration_ms * raft.config.lease_drift_percent // 100 + 1
-        raft.leases.note_grant(node, reply, duration_ms, received_ms + duration_ms + drift_ms)
+        margin_ms = _margin_ms(raft, duration_ms) + 1
+        raft.leases.note_grant(node, reply, duration_ms, received_ms + duration_ms + margin_ms)
 
 
 def is_valid(raft: Server, now_ms: int) -> bool:

@@ -149,6 +149,7 @@ class SimNode(Replica):
             catch_up_slowing_ms=plan.election_timeout_max_ms,
             lease_ms=self._lease_ms(),
             # Two clocks may differ by twice the spread, and the drift allowance must cover that.
+            # The margin has no floor, which would exceed these short leases and hide errors in their arithmetic.
             lease_drift_percent=5 + plan.clock_spread_permille // 4,
             **plan.limits,
         )

@@ -64,8 +64,8 @@ BUGS = (
     Bug(
         "lease_leaves_out_the_drift",
         "raft.core.leases:on_ack",
-        "drift_ms = duration_ms * raft.config.lease_drift_percent // 100 + 1",
-        "drift_ms = 0",
+        "margin_ms = _margin_ms(raft, duration_ms) + 1",
+        "margin_ms = 0",
     ),
     Bug(
         "lapsed_lease_is_given_anew_too_early",
