@@ -1,14 +1,10 @@
 """Upgrades real nodes of an earlier release one by one, while Redis clients write the same keys through all of them.
-
-With the last node, the writes change from `services.protocols.redis.writes.optimistic` to the writer at the leader.
 """
 
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from itertools import count
-from pathlib import Path
 from threading import Event
 
 import pytest
@@ -23,17 +19,19 @@ from tests.cluster.tools import (
     ASK_AGAIN_SECONDS,
     COMMAND,
     NODES,
-    ROOT,
     Cluster,
     call,
     replicas_agree,
     running_cluster,
     wait_until,
 )
+from tests.released.checkout import check_out
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-RELEASE, RELEASED_VERSION = "b5d9ecf4", 8
+#: Each release and its log version. The nodes of `8ce8e026` exchange writes with the leader's writer of another
+#: release. After `b5d9ecf4`, the writes change from `services.protocols.redis.writes.optimistic` to that writer.
+RELEASES = {"b5d9ecf4": 8, "8ce8e026": 9}
 SCRIPT = "redis.call('rpush', KEYS[1], ARGV[1]) return redis.call('incr', KEYS[2])"
 #: Each write returns its position among the writes of its key.
 WRITES = {
@@ -78,15 +76,6 @@ class Writer:
                 time.sleep(ASK_AGAIN_SECONDS)
 
 
-@pytest.fixture
-def released_code(tmp_path: Path) -> Path:
-    archive = subprocess.run(["git", "archive", "--prefix=old/", RELEASE], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"this clone does not have the commit {RELEASE}")
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path, check=True)
-    return tmp_path / "old"
-
-
 def wait_for_load(cluster: Cluster, writers: list[Writer], version: int) -> None:
     wait_until(lambda: all(call(at, "/status")[1]["groups"]["cache"]["version"] == version for at in cluster.ports()))
     goals = [(each, len(each.positions) + WRITES_PER_STEP) for each in writers]
@@ -106,16 +95,18 @@ def check_writes(client: redis.Redis, key: str, writers: list[Writer]) -> None:
         assert positions == {value: position for position, value in enumerate(stored, 1) if value not in unknown}
 
 
-def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path, released_code):
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path, release):
+    check_out(release, released_code := tmp_path / "old")
     old_command = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(released_code)}", *COMMAND, "serve")
     writers, is_over = [Writer(node_id, key) for node_id in NODES for key in WRITES], Event()
     with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(9) as pool:
         cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))
-        wait_for_load(cluster, [], RELEASED_VERSION)
+        wait_for_load(cluster, [], RELEASES[release])
         runs = [pool.submit(each.run, cluster, is_over) for each in writers]
         try:
             for node_id in NODES:
-                wait_for_load(cluster, writers, RELEASED_VERSION)
+                wait_for_load(cluster, writers, RELEASES[release])
                 for each in writers:
                     each.errors.clear()
                 stop_nodes(cluster.surroundings, [node_id])
