@@ -18,7 +18,9 @@ command). The guard sends `started PID`, `expired 0`, `failed ERRNO` (the comman
 
 `mufakat queue run` reuses its guards (see `serve`). A message's visibility timeout then has the role of the lock.
 
-This file runs as a script with `python -S`, so it imports only the standard library.
+This source runs with `python -S` and without a file (see `starting`), so it imports only the standard library.
+Commands of earlier releases may still be running after an upgrade, and execute this file. So its path, its arguments
+and its protocol must stay compatible.
 """
 
 import os

@@ -7,13 +7,13 @@ import asyncio
 import os
 import signal
 import socket
-import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from . import guard
 from .pool import GuardPool
+from .starting import start_guard
 
 #: The guard gets regular updates of the time left. With 8 s left, the next update follows after 2 s.
 REFRESH_FRACTION = 1 / 4
@@ -124,14 +124,9 @@ class Guarded:
         # Block SIGINT while the guard starts. The guard inherits the signal mask and unblocks SIGINT when ready.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
-            return await asyncio.create_subprocess_exec(
-                *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *words),
-                env={**os.environ, **environ},
-                pass_fds=(channel,),
-                # With None, the guard starts in our process group, so the command inherits that group. To join it
-                # later, the command would need the group's id, which may be invisible inside a PID namespace.
-                process_group=0 if leads_a_group else None,
-            )
+            # A command that shares our process group inherits it from the guard. To join it later, the command would
+            # need the group's id, which may be invisible inside a PID namespace.
+            return await start_guard((*settings, *words), channel, environ, leads_a_group=leads_a_group)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
             self._guard_end.close()

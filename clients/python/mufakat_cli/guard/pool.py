@@ -6,12 +6,12 @@ Starting a Python interpreter costs far more than a short command. `guard.serve`
 import asyncio
 import os
 import socket
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from . import guard
+from .starting import start_guard
 
 
 class PooledGuard(NamedTuple):
@@ -75,13 +75,9 @@ class GuardPool:
         control, guard_end = socket.socketpair()
         control.setblocking(False)
         with guard_end:
-            settings = (guard.SERVE, guard_end.fileno(), os.getpid(), self._grace_s)
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
-                stdin=asyncio.subprocess.DEVNULL,
-                pass_fds=(guard_end.fileno(),),
-                process_group=0,
-            )
+            channel, no_input = guard_end.fileno(), asyncio.subprocess.DEVNULL
+            arguments = (guard.SERVE, channel, os.getpid(), self._grace_s, *self._words)
+            process = await start_guard(arguments, channel, {}, leads_a_group=True, stdin=no_input)
         return PooledGuard(process, control)
 
 
