@@ -23,13 +23,15 @@ from bench.systems.programs import Missing
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.common.system.runtime import run
+from mufakat_server.raft.alarm import unnoticed_jump_ms
 
 #: Targets: the idle CPU time relative to etcd, and the time to the next write after the leader is killed or frozen.
 IDLE_RATIO_MAX = 1.5
 KILLED_MEDIAN_MS_MAX = 100
 FROZEN_MS_MAX = 1_500
 #: A new leader of the cache cannot know that the old one is dead, so it waits until that node's read lease has ended.
-LEASE_WAIT_MS = Settings().cache_lease_ms * (100 + Settings().cache_lease_drift_percent) // 100
+#: With default settings, the margin of that lease is its minimum.
+LEASE_WAIT_MS = Settings().cache_lease_ms + unnoticed_jump_ms(Settings().heartbeat_ms)
 
 Result = TypeVar("Result")
 Start = Callable[[], AbstractContextManager[Cluster]]

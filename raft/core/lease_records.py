@@ -49,6 +49,8 @@ class Leases:
         self._replied_ms: OrderedDict[int, int] = OrderedDict()
         #: Time of the last membership change, or of startup. A node removed at that time may still hold a lease.
         self.members_changed_ms = now_ms
+        #: Total length of this node's pauses, any of which may have been a jump of its clock.
+        self.paused_ms = 0
         #: The highest index that the leader of the current term has released to this node. It says nothing about
         #: this node's own cache, so the node must also have applied an entry before it responds.
         self.released_index: Index = 0
@@ -86,6 +88,7 @@ class Leases:
 
     def on_pause(self, pause_ms: int) -> None:
         """Assumes that the leases of other nodes have not aged, because the pause may be a jump of this clock."""
+        self.paused_ms += pause_ms
         self.members_changed_ms += pause_ms
         for expiry in (self._earlier, *self._granted.values(), *self._earlier_members.values()):
             expiry.on_pause(pause_ms)

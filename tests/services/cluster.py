@@ -276,6 +276,9 @@ class Replica:
     def may_serve_locally(self) -> bool:
         return True
 
+    def unpaused_ms(self) -> int:
+        return self.now_ms()
+
     def removal_unknown_ms(self) -> int:
         return 1_800
 

@@ -39,12 +39,12 @@ class Coherence:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held
-        #: Removed key -> local time at which this node applied the removal, oldest first. Other nodes may serve the
+        #: Removed key -> `unpaused_ms` when this node applied the removal, oldest first. Other nodes may serve the
         #: key for a while after that. The entry's timestamp would be too early: the entry may commit much later.
         #: A key is stored as its hash, because it may be long.
         self._removed: OrderedDict[int, int] = OrderedDict()
         #: Every missing key that is not in `_removed` counts as removed at this time.
-        self._all_removed_ms = node.now_ms()
+        self._all_removed_ms = node.unpaused_ms()
         count = metrics.cache_transitions_total
         #: `(old MESI state, new MESI state)` -> the metric that counts this transition.
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
@@ -107,7 +107,7 @@ class Coherence:
         """
         if self.machine.has(key):
             return False
-        known_since_ms = self._node.now_ms() - self._node.removal_unknown_ms()
+        known_since_ms = self._node.unpaused_ms() - self._node.removal_unknown_ms()
         for _ in range(min(FORGOTTEN_PER_CALL_MAX, len(self._removed))):
             oldest = next(iter(self._removed))
             if self._removed[oldest] > known_since_ms:
@@ -136,7 +136,7 @@ class Coherence:
             self._remember_removed(removed)
 
     def _remember_removed(self, hashes: list[int]) -> None:
-        removed, now_ms = self._removed, self._node.now_ms()
+        removed, now_ms = self._removed, self._node.unpaused_ms()
         for each in hashes:
             removed[each] = now_ms
             removed.move_to_end(each)
@@ -145,7 +145,7 @@ class Coherence:
 
     def on_restored(self) -> None:
         """Treats every missing key as just removed, because a snapshot does not show which keys were removed."""
-        self._all_removed_ms = self._node.now_ms()
+        self._all_removed_ms = self._node.unpaused_ms()
 
     def _lines_by_state(self) -> list[tuple[tuple[str], int]]:
         return [((state,), count) for state, count in self.machine.count_by_state(self.node_id).items()]

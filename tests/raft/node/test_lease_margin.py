@@ -7,8 +7,10 @@ import pytest
 
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.raft.core.test_leases import AGREED, acknowledged, answer, heartbeat, leading
+from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
+from tests.simulation.test_redis_nodes import world as world
 
 
 @pytest.mark.parametrize(
@@ -83,3 +85,22 @@ def test_cut_off_follower_serves_no_old_value_after_a_jump_of_the_leaders_clock(
         reply, noticed = world.run(read_after_jump(world, jump_ms))
 
         assert (str(reply).split()[0], noticed, world.failures) == ("LOADING", pauses, [])
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_key_reported_missing_after_a_clock_jump_is_not_served_by_another_node(world, is_leader):
+    leader = world.leader("cache")
+    holder, follower = (node for node in world.nodes.values() if node is not leader)
+    jumper = leader if is_leader else follower
+
+    async def read_at_both():
+        writer, first, second = await connect(leader), await connect(jumper), await connect(holder)
+        await writer("SET", "k", "v")
+        assert await second("GET", "k") == b"v"
+        world.isolate(holder.name)
+        writer.writer.write(said("DEL", "k"))
+        await asyncio.sleep(0.08)  # The next heartbeat brings the commit to the follower.
+        jumper.clock_jumps(60)
+        return await first("GET", "k"), str(await second("GET", "k")).split()[0]
+
+    assert world.run(read_at_both()) == (None, "LOADING")

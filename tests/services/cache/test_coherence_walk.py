@@ -67,6 +67,9 @@ class Replica:
     def cluster_time_ms(self) -> int:
         return 1000
 
+    def unpaused_ms(self) -> int:
+        return self.now_ms()
+
     def removal_unknown_ms(self) -> int:
         return 1
 
