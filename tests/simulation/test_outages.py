@@ -5,6 +5,7 @@ import asyncio
 import aiohttp
 import pytest
 
+from mufakat_server.raft.queries import Queries
 from mufakat_server.services.cache.local import outages
 from tests.simulation.test_redis_nodes import connect
 from tests.simulation.test_redis_nodes import world as world
@@ -156,3 +157,108 @@ def test_cache_serves_if_no_peer_reports_its_clocks(world, monkeypatch):
     outage(world, 60)
 
     assert ask(world, ("GET", "k")) == [b"1"]
+
+
+def pause_host(world, seconds):
+    for node in world.nodes.values():
+        node.suspend()
+    world.sleep(seconds)
+    for node in world.nodes.values():
+        node.resume()
+
+
+def lateness_ms(world, written_us):
+    """Returns how much too late the key `k` will expire. It was written with a TTL of 1,000 s."""
+    world.heal()
+    world.sleep(2)
+    wait_for_leader(world)
+    (left_ms,) = ask(world, ("PTTL", "k"))
+    return left_ms + (world.loop.now_us - written_us) / 1000 - 1_000_000
+
+
+def pause_twice(world):
+    pause_host(world, 10)
+    world.sleep(0.05)
+    pause_host(world, 10)
+
+
+def replace_leader(world):
+    leader = world.leader("cache")
+    leader.power_off()
+    for node in world.nodes.values():
+        node.disk.heal()
+    world.until(lambda: world.leader("cache") not in (None, leader), 30, "another node leads")
+
+
+@pytest.mark.parametrize(
+    "interrupt",
+    [
+        pytest.param(lambda world: pause_host(world, 3), id="pause"),
+        pause_twice,
+        replace_leader,
+        pytest.param(lambda world: [node.kill() for node in world.nodes.values()], id="restart"),
+        pytest.param(lambda world: [node.power_off() for node in world.nodes.values()], id="power_off"),
+    ],
+)
+def test_outage_counts_once_if_its_entry_is_interrupted(world, interrupt):
+    raft, written_us = world.leader("cache").context.nodes["cache"], world.loop.now_us
+    ask(world, ("SET", "k", 1, "EX", 1_000))
+    last_index = raft.core.log.last_index
+    for node in world.nodes.values():
+        node.disk.hang()
+    pause_host(world, 120)
+    world.until(lambda: raft.core.log.last_index > last_index, 5, "the leader logs the outage")
+
+    interrupt(world)
+    world.sleep(0.05)
+
+    assert 0 <= lateness_ms(world, written_us) < 1_500
+
+
+def test_leader_with_an_overestimated_offset_does_not_lengthen_the_next_outage(world, monkeypatch):
+    """The offset of `n3` grows by a day, because `n3` is absent while `n2` restarts with a wrong clock."""
+    monkeypatch.setattr(outages, "REFRESH_SECONDS", 1_000)
+    world.sleep(3)
+    n1, n2, n3 = world.nodes.values()
+    written_us = world.loop.now_us
+    ask(world, ("SET", "k", 1, "EX", 1_000))
+    n2.wall_beginning_us += DAY_US
+    n3.freeze()
+    for node in (n1, n2):
+        node.kill()
+        node.start()
+    world.sleep(10)
+    for _ in range(20):
+        world.heal()
+        world.sleep(1)
+        if world.leader("cache") is n3:
+            break
+        world.leader("cache").freeze()
+        world.sleep(2)
+    assert world.leader("cache") is n3
+
+    pause_host(world, 20)
+
+    assert 0 <= lateness_ms(world, written_us) < 5_000
+
+
+def test_pause_between_the_replies_and_the_entry_drops_no_outage(world, monkeypatch):
+    """The leader's task continues before its Raft core has noticed the second pause."""
+    probe, replies, has_all = Queries.probe, [], asyncio.Event()
+
+    async def probe_then_pause(*arguments):
+        replies.append(reply := await probe(*arguments))
+        if len(replies) == 2:
+            has_all.set()
+            for node in world.nodes.values():
+                node.clock.suspend(20_000_000)
+                node.wall_beginning_us += 20_000_000
+        await has_all.wait()
+        return reply
+
+    monkeypatch.setattr(Queries, "probe", probe_then_pause)
+
+    pause_host(world, 60)
+    world.sleep(3)
+
+    assert 79 < counted_s(world) < 80

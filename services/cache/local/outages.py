@@ -10,6 +10,7 @@ A new leader opens its term with a `SetClocks` entry, and serves no client befor
 - Otherwise it reads the clocks of the other members. The entry has the lost time that a majority confirms.
 
 A pause of the leader stops cluster time only if it is as long as an outage. The leader then opens its term again.
+It first applies its earlier `SetClocks` entries, because the offsets before them would show the same outage again.
 
 A process that has kept running uses its steady clock, which cannot jump. Only a restarted node needs its wall clock.
 The leader keeps the offsets current, so an earlier jump of a wall clock does not count at the next restart.
@@ -79,6 +80,8 @@ class Outages:
         self._report_due_ms = 0
         #: The latest period whose preceding outage `run` must measure.
         self._measured: _Period | None = None
+        #: The term and index of the latest `SetClocks` entry that this node has appended.
+        self._appended = (0, 0)
         node.core.opens_late = True
         # The margin ensures that the lost time counts as an outage, although the logged offsets are inexact.
         node.core.stop_ms_min = self._outage_ms_min + 2 * TOLERANCE_MS
@@ -124,14 +127,17 @@ class Outages:
 
     def _on_unopened_term(self) -> None:
         node = self._node
-        if self._leads(self._measured):
+        if self._leads(self._measured) or (node.core.state.term, node.applier.applied_index) < self._appended:
             return
-        own = self._clocks().shifted(-node.cluster_time_ms())
+        # In this order, a pause between the two readings cannot make the offsets too low.
+        time_ms = node.cluster_time_ms()
+        own = self._clocks().shifted(-time_ms)
         if not self._logged:
             node.core.open_term(None)
             node.wake()
         elif self._is_after_election(node.id, own):
-            append_as_leader(node, self._command(0, self._lost_ms(node.id, own), {node.id: Reading(own, own)}))
+            # The logged offsets of this node may be too high. Lowering all offsets would lengthen the next outage.
+            self._append(0, max(0, self._lost_ms(node.id, own)), {node.id: Reading(own, own)})
         else:
             self._measured = self._period
             self._is_due.set()
@@ -157,7 +163,7 @@ class Outages:
             logger.info("values have aged during an outage", outage_ms=outage_ms, measured_ms=lost)
         self._measured = None
         # Shift absent members by the largest loss. Otherwise they could report this outage later, and age new values.
-        append_as_leader(node, self._command(outage_ms, max(lost.values(), default=0), readings))
+        self._append(outage_ms, max(lost.values(), default=0), readings)
 
     async def _refresh(self, period: _Period) -> None:
         node = self._node
@@ -168,14 +174,16 @@ class Outages:
         is_current = all(member in logged and each.matches(logged[member]) for member, each in readings.items())
         if self._leads(period) and not is_current:
             with suppress(ProposalRefused):
-                append_as_leader(node, self._command(0, 0, readings))
+                self._append(0, 0, readings)
 
-    def _command(self, outage_ms: int, lost_ms: int, readings: Mapping[str, Reading]) -> SetClocks:
-        """Builds the entry. The offsets of members without a reading grow by `lost_ms`."""
-        members = self._node.core.configuration.members
+    def _append(self, outage_ms: int, lost_ms: int, readings: Mapping[str, Reading]) -> None:
+        """Appends a `SetClocks` entry. The offsets of members without a reading grow by `lost_ms`."""
+        core = self._node.core
+        members = core.configuration.members
         offsets = {member: each.shifted(lost_ms) for member, each in self._logged.items() if member in members}
         offsets |= {member: each.highest for member, each in readings.items()}
-        return SetClocks(outage_ms, tuple((member, *offsets[member]) for member in sorted(offsets)))
+        append_as_leader(self._node, SetClocks(outage_ms, tuple((each, *offsets[each]) for each in sorted(offsets))))
+        self._appended = core.state.term, core.log.last_index
 
     def _lost_ms(self, member: str, now: Offsets) -> int:
         """Returns how much time the cluster time has lost by the clock of `member`."""
@@ -220,4 +228,7 @@ class Outages:
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as limit:
                 await asyncio.gather(*map(read, node.core.configuration.members))
+        # A pause spoils the readings, but ends the period only in the node's next turn. So let that turn run first.
+        node.wake()
+        await asyncio.sleep(0)
         return readings
