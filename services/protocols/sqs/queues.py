@@ -13,7 +13,8 @@ from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.state import Queue
-from mufakat_server.services.queue.sweeps.runner import run_sweep
+from mufakat_server.services.queue.sweeps.runner import run_sweep, wait_old_deletes
+from mufakat_server.services.queue.sweeps.scope import SWEEP_SCOPE_SINCE
 
 from . import shapes
 from .addresses import queue_of_url, url_of
@@ -65,6 +66,7 @@ async def create_queue(call: SqsCall, params: shapes.CreateQueue) -> shapes.Crea
     name, tags = params.queue_name, params.tags or {}
     attributes = read_attributes(params.attributes or {})
     _check_tags(name, tags)
+    await wait_old_deletes(call, name)
     queues = (await call.linearizable()).store.queues
     _check_name(name, name.endswith(FIFO) if name in queues else attributes.get("FifoQueue") == "true")
     if name not in queues:
@@ -106,17 +108,18 @@ def _is_same(attribute: str, has: str, wanted: str) -> bool:
 async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     name = queue_of_url(params.queue_url)
     call.fingerprinted = Delete(name, force=True)
-    # Also remove the messages that arrive during the delete. Otherwise the queue would survive with them.
+    # In older log versions, messages can arrive during the delete. Remove them too, or the queue would survive.
     command = Delete(name, force=True, before_id=_ABOVE_ALL_IDS)
     result = await run_sweep(call, command)
     check(result)
     if not result["deleted"]:
         raise no_such_queue()
-    # A message that is moved here keeps its old id, so the delete can miss it. The queue then survives, so
+    # Such a delete can also miss a message that is moved here with its old id. The queue then survives, so
     # repeat until it is gone. With the idempotency key, each repeat would only get the stored first result.
     # If `result` is marked "replayed", the client has retried a completed request, which must not delete again.
     call.key = None
-    while "replayed" not in result and name in store_of(call.node()).queues:
+    node = call.node()
+    while "replayed" not in result and machine_of(node).version < SWEEP_SCOPE_SINCE and name in store_of(node).queues:
         result = await run_sweep(call, command)
         check(result)
 
@@ -182,6 +185,7 @@ async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes)
 
 
 async def configure(call: SqsCall, command: Configure) -> None:
+    await wait_old_deletes(call, command.queue)
     check_queue_result(await call.replicate_without_key(command))
 
 

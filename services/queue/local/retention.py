@@ -20,6 +20,8 @@ from ..replicated.commands import Configure
 from ..replicated.life_cycle import QueueStore
 from ..replicated.messages import DEAD, IN_FLIGHT, Message
 from ..replicated.state import Queue, QueueSettings
+from ..sweeps.runner import wait_old_deletes
+from ..sweeps.scope import NO_SCOPE
 
 #: Number of messages that are checked before other tasks can run.
 MESSAGES_PER_SLICE = 2_000
@@ -34,6 +36,8 @@ class Reduction:
         self._before, self._after = Queue(queue.name, queue.settings), Queue(queue.name, settings)
         self._messages = store.messages.copy()
         self._count = len(queue)
+        #: Lower serials are leftovers of a deleted queue with the same name.
+        self._serial_min = store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted
         self._now_ms = now_ms
 
     async def removals(self) -> Removals:
@@ -68,7 +72,7 @@ class Reduction:
         for scanned, (message_id, message) in enumerate(self._messages.items(), 1):
             if not left:
                 return
-            if message.queue == self._before.name:
+            if message.queue == self._before.name and message.serial(message_id) >= self._serial_min:
                 left -= 1
                 yield message_id, message
             if not scanned % MESSAGES_PER_SLICE:
@@ -90,6 +94,7 @@ async def configure_audited(
 ) -> dict[str, Any]:
     """Replicates the command. If it lowers a TTL or a dead-letter limit, writes `operation` and `request` to the
     audit log. If that affects existing messages, adds `removes` to the result."""
+    await wait_old_deletes(call, command.queue)
     reduction = await _reduction_of(call, command)
     if reduction is None:
         return await replicate(command)

@@ -141,8 +141,8 @@ def details_of(new: NewFields, more: More, version: int) -> Details | None:
 def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
     """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
 
-    Ignores the message `done_id`, which is being acknowledged. Also ignores an `until_done` message that has expired
-    or was cancelled: it will never be delivered, so the new message must not be dropped as its duplicate.
+    Ignores the message `done_id`, which is being acknowledged. Also ignores an `until_done` message that has expired,
+    was cancelled or awaits a running purge. It will be removed, so the new message must not count as its duplicate.
     """
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:
@@ -153,6 +153,7 @@ def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) ->
     for holder_id in queue.dedup.holders_of(dedup_id):
         message = store.messages.get(holder_id)
         # If `message` is None, this command is about to add it, so its reservation counts.
-        if holder_id != done_id and (message is None or not store.is_expired(queue, message)):
+        is_void = message is not None and (store.is_expired(queue, message) or store.is_purged(holder_id, message))
+        if holder_id != done_id and not is_void:
             return holder_id
     return None

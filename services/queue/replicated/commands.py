@@ -279,7 +279,10 @@ class Purge(Struct, frozen=True):
 
 
 class Delete(Struct, frozen=True):
-    """Removes messages like `Purge`. The entry that empties the queue also deletes it, with settings and counters."""
+    """Removes messages like `Purge`. The entry that empties the queue also deletes it, with settings and counters.
+
+    As the step of a sweep with a scope, the first entry deletes the queue (see `sweeps.scope`).
+    """
 
     OP: ClassVar[str] = "delete"
     SINCE: ClassVar[int] = 1

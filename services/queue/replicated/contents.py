@@ -21,6 +21,7 @@ from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
 from ..moves.state import Moves
 from ..schedules.state import Schedules
+from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import NewFields
 from .deadlines import DeadlineCalendar
@@ -133,6 +134,8 @@ class QueueContents:
         queue.counters.moved += 1
         kept = self._requeued(context, details)
         moved = new_message(to.name, enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
+        if message_id < self.sweeps.scopes.get(to.name, NO_SCOPE).before_id:
+            moved = self._spared(moved)
         self.add_one(context, to, moved, message_id)
 
     def add(
@@ -186,6 +189,11 @@ class QueueContents:
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
         """Replaces the record `old` with `new`. If `old` is ready, the caller must first pop its id from the lane."""
+        if queue.name in self.sweeps.scopes and new.state != old.state:
+            scope = self.sweeps.scopes[queue.name]
+            stays_purged = scope.purges(message_id, old) and scope.purges(message_id, new)
+            if new.serial(message_id) < scope.before_id and not stays_purged:
+                new = self._spared(new)
         deadline_ms = old.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -246,13 +254,28 @@ class QueueContents:
         return was_in_order
 
     def remove(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Removes a message, and also its id from the lane. The message must not be a dead letter."""
+        """Removes a message, and also its id from the lane."""
         if self.drop(queue, message_id, message):
             queue.lane(message.priority).note_removed(message_id, message, self.messages.__contains__)
 
     def is_expired(self, queue: Queue, message: Message) -> bool:
         expires_ms = queue.expires_ms(message)
         return expires_ms != 0 and expires_ms <= self.time_ms
+
+    # Running sweeps
+
+    def _spared(self, message: Message) -> Message:
+        """Returns the message with a new serial, so that the running sweeps skip it."""
+        self.next_id += 1
+        return message.with_details(serial=self.next_id - 1)
+
+    def is_purged(self, message_id: int, message: Message) -> bool:
+        """Returns True if a running purge includes the message, but has not removed it yet."""
+        return self.sweeps.scopes.get(message.queue, NO_SCOPE).purges(message_id, message)
+
+    def is_leftover(self, message_id: int, message: Message) -> bool:
+        """Returns True if the queue of the message was deleted, even if a new queue has the same name."""
+        return message.serial(message_id) < self.sweeps.scopes.get(message.queue, NO_SCOPE).deleted
 
     # Deduplication and message groups
 
@@ -273,14 +296,17 @@ class QueueContents:
             self.garbage += queue.dedup.window.clear()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Frees the `dedup_id` of an expired or cancelled message, and removes the message unless it is in flight."""
+        """Frees the `dedup_id` of an expired, cancelled or purged message, and removes it unless it is in flight."""
         message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
         if message_id is None or message is None:
             return
         if message.state != IN_FLIGHT:
             self.remove(queue, message_id, message)
-            queue.counters.expired += 1
+            if self.is_purged(message_id, message):
+                queue.counters.purged += 1
+            else:
+                queue.counters.expired += 1
             return
         assert message.details is not None, "the message has a dedup_id"
         queue.ids.release(dedup_id, message_id)

@@ -50,6 +50,10 @@ class DedupIds:
         elif -message_id not in holders:
             holders.add(-message_id)
 
+    def take_parts(self) -> Sequence[object]:
+        """Releases the ids of all holders. Returns the old data in small parts, for the caller to free gradually."""
+        return self._queued.take_parts()
+
     def release(self, dedup_id: str, message_id: int) -> None:
         holders = self._queued.remove(dedup_id)
         if not isinstance(holders, int):

@@ -11,6 +11,7 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 
+from . import leftovers
 from .capacity import Capacity
 from .commands import ChangeDelay, NewFields, ReachDate
 from .life_cycle import QueueStore
@@ -41,7 +42,10 @@ def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, com
     for _, message_id in due:
         message = store.messages.get(message_id)
         assert message is not None, message_id
-        store.end_delay(context, store.queues[message.queue], message_id, message)
+        if store.is_leftover(message_id, message):
+            leftovers.drop(store, message_id, message)
+        else:
+            store.end_delay(context, store.queues[message.queue], message_id, message)
     context.spend(len(due))
     context.events.append((DATES_TOPIC, None))
     return {"ok": True}

@@ -136,6 +136,10 @@ class Fifo:
     def copy(self) -> FrozenFifo:
         return FrozenFifo([chunk.ids for chunk in self._chunks], self._head, len(self._chunks[-1].ids))
 
+    def parts(self) -> list[object]:
+        """Returns the data in small parts, so that the caller can free a discarded FIFO gradually."""
+        return [*self._chunks, *self._out_of_order.parts.values()]
+
     def note_removed(self, message_id: int, is_live: Callable[[int], bool]) -> None:
         """Records that an id has become stale. Compacts its chunk if more than half of the chunk is stale."""
         chunk = self._pop_out_of_order(message_id) or self._chunk_of(message_id)

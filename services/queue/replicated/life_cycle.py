@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 
+from . import leftovers
 from .contents import AGES_SINCE, REQUEUE_SINCE, QueueContents
 from .messages import (
     DEAD,
@@ -186,6 +187,9 @@ class QueueStore(QueueContents):
         """Handles a deadline of a message: the end of its visibility timeout, its delay or its TTL."""
         message = self.messages.get(message_id)
         assert message is not None, message_id
+        if self.is_leftover(message_id, message):
+            leftovers.drop(self, message_id, message)
+            return
         queue = self.queues[message.queue]
         if message.state == IN_FLIGHT:
             self.requeue(context, queue, message_id, message, is_late=True)

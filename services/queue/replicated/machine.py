@@ -263,6 +263,8 @@ class QueueMachine:
     def _current(self, message_id: int, receipt: str | None) -> Message | Answer:
         """Returns the message if it is in flight with this receipt (None matches any). Otherwise returns an error."""
         message = self.store.messages.get(message_id)
+        if self.store.sweeps.scopes and message is not None and self.store.is_leftover(message_id, message):
+            message = None
         if message is not None and message.state == IN_FLIGHT:
             if receipt is None or receipt == str(message.receipt):
                 return message
@@ -343,6 +345,8 @@ class QueueMachine:
             return message
         if message.is_cancelled:
             return {"ok": False, "reason": "message_cancelled"}
+        if self.store.is_purged(command.msg_id, message):
+            return {"ok": False, "reason": "not_in_flight"}
         queue = self.store.queues[message.queue]
         visibility_ms = command.visibility_ms or queue.settings.visibility_ms
         self.store.extend(queue, command.msg_id, message, context.time_ms + visibility_ms, command.last_attempt)
@@ -368,7 +372,7 @@ class QueueMachine:
     def _cancel_one(self, message_id: int) -> str:
         """Cancels one message and returns the `state` for the response."""
         message = self.store.messages.get(message_id)
-        if message is None or message.state == DEAD:
+        if message is None or message.state == DEAD or self.store.is_leftover(message_id, message):
             return "not_found"
         queue = self.store.queues[message.queue]
         if message.state == IN_FLIGHT:

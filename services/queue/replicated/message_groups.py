@@ -139,6 +139,11 @@ class MessageGroups:
         self._stop_waiting(ready, position)
         ready.active = position
 
+    def take_parts(self) -> list[object]:
+        """Returns the data in small parts, for the caller to free gradually. Do not use this object afterwards."""
+        tables = (self._in_progress, self._ready, self._waiting)
+        return [*self._ids.parts.values(), *(part for table in tables for part in table.take_parts())]
+
     def _wait(self, group: str, position: int) -> None:
         ready = self._ready.get(group)
         if ready is None:

@@ -135,6 +135,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     since_ms: int = 0
     #: The receipt of the delivery that its consumer marked as the last attempt, or 0.
     last_attempt_receipt: int = 0
+    #: If not 0, sweeps compare this number instead of the id (see `sweeps.scope`).
+    serial: int = 0
 
     @property
     def reserved_id(self) -> str:
@@ -228,6 +230,10 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         """The time since which a ready message has waited for a consumer. A delay is not waiting time."""
         details = self.details or NO_DETAILS
         return details.since_ms or details.arrived_ms or self.enqueued_ms
+
+    def serial(self, message_id: int) -> int:
+        """Returns the number that decides whether a purge, redrive or delete affects the message."""
+        return message_id if self.details is None else self.details.serial or message_id
 
     def moved(
         self, state: int, due_ms: int, receipt: int, deliveries: int, consumer: Consumer | None = None

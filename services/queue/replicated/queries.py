@@ -223,7 +223,7 @@ def peek(
 def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> dict[str, Any] | None:
     """Looks up a message in all queues and states. Returns it as a page like that of `peek`, or None if not found."""
     message = store.messages.get(message_id)
-    if message is None or _is_expired(store, message, now_ms):
+    if message is None or store.is_leftover(message_id, message) or _is_expired(store, message, now_ms):
         return None
     shown = [_peeked(store, message_id, message, now_ms, wall_ms)]
     return {"queue": message.queue, "state": STATES[message.state], "messages": shown, "next": None}

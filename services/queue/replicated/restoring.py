@@ -13,6 +13,8 @@ from typing import Any
 
 import msgspec
 
+from ..sweeps.scope import NO_SCOPE
+from . import leftovers
 from .fifo import Fifo
 from .life_cycle import QueueStore
 from .limits import MESSAGE_OVERHEAD_BYTES
@@ -39,9 +41,21 @@ class Restorer:
         """Restores messages in id order. In a snapshot from an old release, messages have a copy of their queue's
         TTL. `stamped_ms` then maps each queue name to that TTL, so that this method can remove the copies."""
         for name, run in groupby(rows, itemgetter(QUEUE)):
+            if self._store.sweeps.scopes.get(name, NO_SCOPE).deleted:
+                self._restore_beside_leftovers(name, run)
+                continue
             queue = self._store.queues[name]
             for row in self._restore_fresh(queue, run):
                 self._restore_used(queue, row, stamped_ms.get(name, 0))
+
+    def _restore_beside_leftovers(self, name: str, rows: Iterable[list[Any]]) -> None:
+        """Restores the messages of a deleted queue, and those of a new queue with the same name."""
+        for row in rows:
+            message = self._message_of(name, row)
+            if self._store.is_leftover(row[0], message):
+                leftovers.restore(self._store, row[0], message)
+            elif self._restore_fresh(queue := self._store.queues[name], (row,)):
+                self._restore_used(queue, row, 0)
 
     def _restore_fresh(self, queue: Queue, rows: Iterable[list[Any]]) -> list[list[Any]]:
         """Fast path: restores the simple messages that were never delivered. Returns the other rows."""
@@ -82,17 +96,19 @@ class Restorer:
 
     def _restore_used(self, queue: Queue, row: list[Any], stamped_ms: int) -> None:
         """Slow path: restores any message."""
-        store = self._store
-        message_id, _, *fields = row
-        if len(row) > CONSUMER and row[CONSUMER] is not None:
-            fields[CONSUMER - PAYLOAD] = store.consumers.named(*row[CONSUMER])
-        if len(row) > DETAILS:
-            fields[DETAILS - PAYLOAD] = _details_of(*row[DETAILS])
-        message = Message(queue.name, *fields)
+        message = self._message_of(queue.name, row)
         if stamped_ms and message.expires_ms == message.enqueued_ms + stamped_ms:
             message = msgspec.structs.replace(message, expires_ms=0)
-        store.restore(queue, message_id, message)
+        self._store.restore(queue, row[0], message)
         self._count(queue, message.counted_bytes)
+
+    def _message_of(self, name: str, row: list[Any]) -> Message:
+        fields = row[PAYLOAD:]
+        if len(row) > CONSUMER and row[CONSUMER] is not None:
+            fields[CONSUMER - PAYLOAD] = self._store.consumers.named(*row[CONSUMER])
+        if len(row) > DETAILS:
+            fields[DETAILS - PAYLOAD] = _details_of(*row[DETAILS])
+        return Message(name, *fields)
 
     def _count(self, queue: Queue, size: int) -> None:
         queue.bytes += size

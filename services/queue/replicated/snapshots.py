@@ -15,7 +15,7 @@ records are then produced lazily while the state machine keeps running.
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 | `["scope", queue, fields of MoveScope...]` | every queue with a running move; after the messages |
-| `["sweep", ...]` | see `Sweeps.records` |
+| `["sweep", ...]` | see `Sweeps.records`; before the messages if these may include leftovers |
 
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
 the end of a list. Trailing fields with default values are omitted, so that older releases can read the record.
@@ -74,17 +74,18 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         if queue.move_scope is not None:
             scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
         orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
-    records = _records(heads, recent, store.messages.copy(), orders)
-    return chain(records, store.schedules.records(), store.moves.records(), scopes, store.sweeps.records())
+    records = _records(recent, store.messages.copy(), orders)
+    rest = chain(store.schedules.records(), store.moves.records(), scopes)
+    if any(each.deleted for each in store.sweeps.scopes.values()):
+        return chain(heads, store.sweeps.records(), records, rest)
+    return chain(heads, records, rest, store.sweeps.records())
 
 
 def _records(
-    heads: list[list[Any]],
     recent: list[tuple[str, list[tuple[int, int, str]]]],
     messages: MessageTable,
     orders: list[tuple[str, int, FrozenFifo]],
 ) -> Iterator[list[Any]]:
-    yield from heads
     for name, taken in recent:
         for first in range(0, len(taken), IDS_PER_RECORD):
             yield ["dedup", name, [[dedup_id, *each] for *each, dedup_id in taken[first : first + IDS_PER_RECORD]]]

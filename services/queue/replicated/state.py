@@ -349,6 +349,17 @@ class Queue:
         self.held_up += held_up
         return ready
 
+    def take_parts(self) -> list[object]:
+        """Unregisters all messages. Returns the old data in small parts, for the caller to free gradually."""
+        parts: list[object] = [self.in_flight]
+        for each in (self.delayed, self.dead, self.dead_by_age, self.groups, self.dedup):
+            parts += () if each is None else each.take_parts()
+        for lane in self.lanes:
+            parts += (*lane.fresh.parts(), *lane.returned.take_parts())
+        self.lanes, self.in_flight, self.groups = [], set(), None
+        self.ready = self.held_up = self.bytes = self.dead_bytes = 0
+        return parts
+
     def leave(self, message_id: int, message: Message) -> bool:
         """Unregisters a message. Returns True if its id is in a lane, from which the caller must remove the id."""
         state, details = message.state, message.details

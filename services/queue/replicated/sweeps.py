@@ -3,7 +3,7 @@
 Each log entry does one step. If its result has `"more": True`, the caller runs the command again, with the
 `after_id` and `before_id` of that result. These bound the message ids that remain to be scanned. The first step sets
 `before_id` to the next unused id, so messages that are enqueued later are not affected. The package
-`services.queue.sweeps` runs the steps to their end.
+`services.queue.sweeps` runs the steps to their end, and its module `scope` protects older messages that arrive later.
 """
 
 from itertools import islice, takewhile
@@ -14,6 +14,8 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
+from ..sweeps.scope import NO_SCOPE
+from . import leftovers
 from .commands import Delete, Purge, Redrive
 from .contents import AGES_SINCE
 from .life_cycle import QueueStore
@@ -50,9 +52,12 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     #: Number of requeued messages that are in no FIFO message group. This function wakes one consumer for each.
     #: For messages in a group, the state machine wakes consumers later, when it finishes applying the log entry.
     alone = 0
+    skipped = 0
     for message_id in list(islice(takewhile(before_id.__gt__, ids), _most(context))):
-        dead = store.messages.get(message_id)
-        assert dead is not None, message_id
+        dead = store.messages[message_id]
+        if dead.serial(message_id) >= before_id or store.is_purged(message_id, dead):
+            skipped, after_id = skipped + 1, message_id
+            continue
         if is_limited and (limit := queue.exceeded_limit(1, _redriven_bytes(dead))):
             break
         expires_ms = context.time_ms + ttl_ms if ttl_ms else 0
@@ -67,7 +72,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
         store.move(queue, message_id, dead, fresh)
         alone += not fresh.group
         moved, after_id = moved + 1, message_id
-    context.spend(moved)
+    context.spend(moved + skipped)
     if alone:
         store.announce_ready(context, queue, alone)
     answer = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
@@ -99,7 +104,7 @@ def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:
 
 
 def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
-    """Runs one step of a delete. The last step deletes the queue.
+    """Runs one step of a delete without a scope, or the first step of any delete. The last step deletes the queue.
 
     Without `force`, the first step fails if messages are in flight. Later steps do not check this again. If messages
     were enqueued after the first step, the queue survives with these messages, and its settings are reset.
@@ -114,6 +119,15 @@ def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
     if not answer["more"]:
         _end(store, context, queue)
     return {**answer, "deleted": True}
+
+
+def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
+    """Runs a later step of a delete with a scope. It does not touch a new queue with the same name."""
+    states, serials = frozenset(ALL_STATES), range(command.before_id)
+    found, after_id, more = _scan(store, context, command.queue, states, serials, command.after_id, _most(context))
+    for message_id, message in found:
+        leftovers.drop(store, message_id, message)
+    return {"ok": True, "purged": len(found), "more": more, "before_id": command.before_id, "after_id": after_id}
 
 
 def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
@@ -133,33 +147,48 @@ def _drop(
 ) -> Answer:
     """Runs one step. Drops dead letters first, then scans all messages after `after_id` for the other `states`."""
     dropped, most = 0, _most(context)
-    if DEAD in states:
-        while _has_dead(queue, before_id) and dropped < most:
-            store.drop_oldest_dead(queue)
-            dropped += 1
+    while DEAD in states and dropped < most and _starts_with_dead(store, queue, before_id):
+        store.drop_oldest_dead(queue)
+        dropped += 1
+    context.spend(dropped)
     left = count_live(queue, states)
-    more = False
-    found: list[tuple[int, Message]] = []
-    scanned = 0
-    for scanned, (message_id, message) in enumerate(store.messages.following(after_id)):
-        if message_id >= before_id or len(found) == left:
-            break
-        if scanned >= SCANNED_PER_ENTRY_MAX or dropped + len(found) >= most:
-            more = True
-            break
-        after_id = message_id
-        if message.state in states and message.state != DEAD and message.queue == queue.name:
-            found.append((message_id, message))
+    if DEAD in states and _has_dead(queue, before_id):
+        # A dead letter with a new serial may hide older ones, which the scan then has to find.
+        left += len(queue.dead)
+    serials = range(store.sweeps.scopes.get(queue.name, NO_SCOPE).deleted, before_id)
+    found, after_id, more = _scan(store, context, queue.name, states, serials, after_id, most - dropped, left)
     for message_id, message in found:
         store.remove(queue, message_id, message)
-    context.spend(dropped + len(found) + scanned // SCANNED_PER_WORK)
     return {
         "ok": True,
         "purged": dropped + len(found),
-        "more": more or (DEAD in states and _has_dead(queue, before_id)),
+        "more": more or (DEAD in states and _starts_with_dead(store, queue, before_id)),
         "before_id": before_id,
         "after_id": after_id,
     }
+
+
+def _scan(
+    store: QueueStore, context: ApplyContext, name: str, states: frozenset[int], serials: range, after_id: int,
+    count_max: int, left: int | None = None,
+) -> tuple[list[tuple[int, Message]], int, bool]:  # fmt: skip
+    """Finds up to `count_max` messages to remove. Returns them, the last scanned id, and whether to scan further.
+
+    `left` is an upper bound for the number of such messages, if one is known.
+    """
+    found: list[tuple[int, Message]] = []
+    scanned, more = 0, False
+    for scanned, (message_id, message) in enumerate(store.messages.following(after_id)):
+        if message_id >= serials.stop or len(found) == left:
+            break
+        if scanned >= SCANNED_PER_ENTRY_MAX or len(found) >= count_max:
+            more = True
+            break
+        after_id = message_id
+        if message.state in states and message.queue == name and message.serial(message_id) in serials:
+            found.append((message_id, message))
+    context.spend(len(found) + scanned // SCANNED_PER_WORK)
+    return found, after_id, more
 
 
 def _most(context: ApplyContext) -> int:
@@ -169,6 +198,12 @@ def _most(context: ApplyContext) -> int:
 def _has_dead(queue: Queue, before_id: int) -> bool:
     oldest = queue.dead.first()
     return oldest is not None and oldest < before_id
+
+
+def _starts_with_dead(store: QueueStore, queue: Queue, before_id: int) -> bool:
+    """Returns True if the sweep affects the dead letter with the lowest id."""
+    oldest = queue.dead.first()
+    return oldest is not None and store.messages[oldest].serial(oldest) < before_id
 
 
 def count_live(queue: Queue, states: frozenset[int]) -> int:

@@ -7,13 +7,14 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 
-from ..replicated import delays, sweeps
+from ..replicated import delays, leftovers, sweeps
 from ..replicated.capacity import Capacity, quota
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 from ..replicated.life_cycle import QueueStore
 from ..replicated.messages import DEAD
 from ..replicated.state import Queue
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
+from .scope import SWEEP_SCOPE_SINCE
 from .state import SWEEPS_MAX, SweepRecord
 
 Answer = dict[str, Any]
@@ -22,24 +23,41 @@ Answer = dict[str, Any]
 def start_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext, command: StartSweep) -> Answer:
     if len(store.sweeps.running) >= SWEEPS_MAX:
         return quota(f"the group runs at most {SWEEPS_MAX} purges, deletes and redrives at one time; retry later")
-    step = step_of(command.op, command.fields)
+    step, has_scope = step_of(command.op, command.fields), context.version >= SWEEP_SCOPE_SINCE
     queue = store.queues.get(step.queue)
     count = 0 if queue is None else _count(queue, step)
-    result = _run_step(store, capacity, context, step)
+    if has_scope and isinstance(step, Delete):
+        result = _delete_at_once(store, context, step)
+    else:
+        result = _run_step(store, capacity, context, step)
     if not result.get("more"):
         return result
-    sweep = SweepRecord(step_after(step, result), store.sweeps.last_id + 1, count, result[COUNTED[type(step)]])
+    done = result[COUNTED[type(step)]]
+    sweep = SweepRecord(step_after(step, result), store.sweeps.last_id + 1, count, done, has_scope=has_scope)
     store.sweeps.put(sweep)
     return {**result, "sweep_id": str(sweep.id), "count": count}
 
 
 def continue_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ContinueSweep) -> Answer:
     sweep = store.sweeps.running.get(command.sweep_id)
-    if sweep is not None:
-        step = sweep.next_step
+    if sweep is None:
+        return {"ok": True}
+    step = sweep.next_step
+    if sweep.has_scope and isinstance(step, Delete):
+        result = sweeps.drop_leftovers(store, context, step)
+        # A deadline or another delete can also free a leftover, so the steps may add up to a different number.
+        done = min(sweep.done + result["purged"], sweep.count) if result["more"] else sweep.count
+    else:
         result = _run_step(store, capacity, context, step)
-        sweep = replace(sweep, next_step=step_after(step, result), done=sweep.done + result[COUNTED[type(step)]])
-        store.sweeps.put(replace(sweep, is_running=result["more"], limit=result.get("limit")))
+        done = sweep.done + result[COUNTED[type(step)]]
+    sweep = replace(sweep, next_step=step_after(step, result), done=done, limit=result.get("limit"))
+    if context.version >= SWEEP_SCOPE_SINCE and not isinstance(step, Delete):
+        # An older delete cannot get a scope, because its queue may already have new messages.
+        sweep = replace(sweep, has_scope=True)
+    if result["more"]:
+        store.sweeps.put(sweep)
+    else:
+        store.sweeps.end(step.queue, (sweep,))
     return {"ok": True}
 
 
@@ -54,10 +72,24 @@ def _run_step(store: QueueStore, capacity: Capacity, context: ApplyContext, step
         case Delete():
             result = sweeps.delete(store, context, step)
             if step.queue not in store.queues:
-                # Otherwise a second delete would continue on a new queue with the same name.
-                for other in [each for each in store.sweeps.running.values() if each.next_step.queue == step.queue]:
-                    store.sweeps.put(replace(other, is_running=False))
+                _end_sweeps(store, step.queue)
             return result
+
+
+def _delete_at_once(store: QueueStore, context: ApplyContext, step: Delete) -> Answer:
+    """Deletes the queue in this entry. If messages remain, they become leftovers."""
+    result = sweeps.delete(store, context, Delete(step.queue, step.force))
+    if not result["ok"]:
+        return result
+    if result["more"]:
+        leftovers.abandon(store, store.queues[step.queue])
+    _end_sweeps(store, step.queue)
+    return result
+
+
+def _end_sweeps(store: QueueStore, name: str) -> None:
+    """Ends the sweeps of a deleted queue. Otherwise they would continue on a new queue with the same name."""
+    store.sweeps.end(name, [each for each in store.sweeps.of(name) if not each.frees_leftovers])
 
 
 def _count(queue: Queue, step: SweepStep) -> int:

@@ -21,7 +21,9 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.machine import machine_of
 
 from ..local.consuming import store_of
+from ..replicated.commands import Delete
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after
+from .scope import SWEEP_SCOPE_SINCE
 
 #: How long a request retries one step, which covers an election, and the pause between the attempts.
 RETRY_S_MAX = 10.0
@@ -61,6 +63,18 @@ async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) ->
         if result["ok"]:
             result = {**result, counted: before + result[counted]}
     return result
+
+
+async def wait_old_deletes(call: Call, name: str) -> None:
+    """Waits for the deletes of a queue that have no scope. Their last step would erase the settings of the queue."""
+    node = call.node()
+    if StartSweep.SINCE <= machine_of(node).version < SWEEP_SCOPE_SINCE:
+        # Another node may just have started such a delete.
+        await call.linearizable()
+    for sweep in store_of(node).sweeps.of(name):
+        if isinstance(sweep.next_step, Delete) and not sweep.has_scope:
+            while sweep.id in store_of(node).sweeps.running:
+                await propose(node, ContinueSweep(sweep.id))
 
 
 async def _wait_end(node: RaftNode, result: dict[str, Any], counted: str) -> dict[str, Any]:

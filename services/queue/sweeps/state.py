@@ -1,12 +1,14 @@
 """Replicated state of the running and recently ended sweeps. A sweep that needs only one step is not recorded."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Literal
 
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
+from ..replicated.commands import Delete
 from .commands import SweepStep, step_of
+from .scope import NO_SCOPE, SweepScope
 
 #: Maximum number of running sweeps, and of remembered ended sweeps.
 SWEEPS_MAX = 10_000
@@ -25,16 +27,24 @@ class SweepRecord(Struct, frozen=True):
     is_running: bool = True
     #: The setting that has ended a redrive early.
     limit: Limit | None = None
+    #: True if the sweep follows the rules of the module `scope`.
+    has_scope: bool = False
+
+    @property
+    def frees_leftovers(self) -> bool:
+        return self.has_scope and isinstance(self.next_step, Delete)
 
 
 class Sweeps:
-    __slots__ = ("ended", "last_id", "running")
+    __slots__ = ("ended", "last_id", "running", "scopes")
 
     def __init__(self) -> None:
         #: By id, in the order in which they started or ended.
         self.running: dict[int, SweepRecord] = {}
         self.ended: dict[int, SweepRecord] = {}
         self.last_id = 0
+        #: By queue name, for the running sweeps that have a scope.
+        self.scopes: dict[str, SweepScope] = {}
 
     def get(self, sweep_id: int) -> SweepRecord | None:
         return self.running.get(sweep_id) or self.ended.get(sweep_id)
@@ -42,12 +52,29 @@ class Sweeps:
     def all(self) -> list[SweepRecord]:
         return [*self.ended.values(), *self.running.values()]
 
+    def of(self, queue: str) -> list[SweepRecord]:
+        """Returns the running sweeps of a queue."""
+        return [each for each in self.running.values() if each.next_step.queue == queue]
+
     def put(self, sweep: SweepRecord) -> None:
+        """Adds or replaces a running sweep."""
         self.last_id = max(self.last_id, sweep.id)
-        if sweep.is_running:
-            self.running[sweep.id] = sweep
-            return
-        self.running.pop(sweep.id, None)
+        self.running[sweep.id] = sweep
+        if sweep.has_scope:
+            name = sweep.next_step.queue
+            self.scopes[name] = self.scopes.get(name, NO_SCOPE).widened(sweep.next_step)
+
+    def end(self, queue: str, sweeps: Iterable[SweepRecord]) -> None:
+        """Records the final state of sweeps of one queue."""
+        for sweep in sweeps:
+            self.running.pop(sweep.id, None)
+            self._remember(replace(sweep, is_running=False))
+        if self.scopes.pop(queue, None) is not None:
+            for sweep in self.of(queue):
+                self.put(sweep)
+
+    def _remember(self, sweep: SweepRecord) -> None:
+        self.last_id = max(self.last_id, sweep.id)
         self.ended[sweep.id] = sweep
         if len(self.ended) > SWEEPS_MAX:
             del self.ended[next(iter(self.ended))]
@@ -58,8 +85,15 @@ class Sweeps:
         A restore derives `last_id` from the newest sweep. That sweep is never evicted, because fewer than
         `SWEEPS_MAX` others can end after it.
         """
-        return (["sweep", each.next_step.OP, astuple(each.next_step), *astuple(each)[1:]] for each in self.all())
+        return map(_record_of, self.all())
 
     def restore(self, record: list[Any]) -> None:
         _, op, step, *fields = record
-        self.put(SweepRecord(step_of(op, step), *fields))
+        sweep = SweepRecord(step_of(op, step), *fields)
+        (self.put if sweep.is_running else self._remember)(sweep)
+
+
+def _record_of(sweep: SweepRecord) -> list[Any]:
+    # Older releases must be able to read the sweeps of their log versions.
+    step, *fields = astuple(sweep) if sweep.has_scope else astuple(sweep)[:-1]
+    return ["sweep", step.OP, astuple(step), *fields]

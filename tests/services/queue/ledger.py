@@ -14,6 +14,7 @@ from mufakat_server.services.queue.replicated.life_cycle import QueueStore
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Message
 from mufakat_server.services.queue.replicated.state import QueueSettings
 from mufakat_server.services.queue.schedules.commands import Fire
+from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, step_of
 from tests.services.queue.driver import Driver
 
 #: The counters of removed messages.
@@ -39,9 +40,26 @@ class Account:
     #: The end of the message's own TTL, or 0.
     expires_ms: int
     may_be_overtaken: bool
+    #: The entry that put the message into its state. Only a sweep that starts later may affect the message.
+    entered_index: int
     is_cancelled: bool = False
     #: The features that had an effect on this message.
     features: set[str] = field(default_factory=set)
+
+
+@dataclass
+class Sweep:
+    """A running purge or redrive."""
+
+    step: commands.Purge | commands.Redrive
+    states: tuple[int, ...]
+    start_index: int
+    #: The messages that have been in these states since the start.
+    owed: set[int]
+
+    def includes(self, account: Account) -> bool:
+        is_there = account.record.queue == self.step.queue and account.record.state in self.states
+        return is_there and account.entered_index < self.start_index
 
 
 class Ledger:
@@ -58,6 +76,12 @@ class Ledger:
         self._owed: dict[int, set[int]] = {}
         self._sizes: dict[str, tuple[int, int]] = {}
         self._command: Any = None
+        #: The running sweeps by id, and the sweep that has a step in this entry.
+        self._sweeps: dict[int, Sweep] = {}
+        self._stepping: Sweep | None = None
+        #: The ids of the messages of deleted queues.
+        self._deleted: set[int] = set()
+        self._known_settings: dict[str, QueueSettings] = {}
 
     @property
     def store(self) -> QueueStore:
@@ -82,12 +106,18 @@ class Ledger:
 
     def restore(self) -> None:
         """Continues with a state machine that was restored from a snapshot."""
-        before = self.driver.state(), self.driver.machine.used()
+        before = self._summary()
         self.driver = self.driver.restored()
-        self.expect((self.driver.state(), self.driver.machine.used()) == before, "snapshot", before)
+        self.expect(self._summary() == before, "snapshot", before)
+
+    def _summary(self) -> tuple[Any, ...]:
+        store = self.store
+        derived = store.by_source, store.sweeps.scopes, [*store.dates], len(store.calendar), len(store.consumers)
+        return self.driver.state(), self.driver.machine.used(), derived
 
     def _audit(self, answer: dict[str, Any]) -> None:
-        records = dict(self.store.messages.items())
+        self._begin_step(answer)
+        records = {id: each for id, each in self.store.messages.items() if id not in self._deleted}
         changed = [each for each in self.present.values() if records.get(each.id) != each.record]
         left = {each.id for each in changed if each.record.state == READY}
         moved = sum(records[each.id].queue != each.record.queue for each in changed if each.id in records)
@@ -97,12 +127,13 @@ class Ledger:
         for account in changed:
             if account.id in records:
                 self._on_changed(account, records[account.id])
-        for account in changed:
+        for account in sorted(changed, key=self._may_expire_in_step):
             if account.id not in records:
                 self._removed[account.record.queue, self._reason(account, answer, records)] += 1
                 del self.present[account.id]
         self._check_command(answer, records)
         self._check_moves(answer, left, moved)
+        self._check_sweeps()
         self.expect(records.keys() == self.present.keys(), "only accepted messages", records)
         for name in self.store.queues:
             self._check_queue(name)
@@ -133,12 +164,15 @@ class Ledger:
             account.features.add("dead_letters")
             account.since_ms, account.expires_ms, account.order = now_ms, 0, (index,)
         elif old.state == DEAD:
-            self.expect(isinstance(self._command, commands.Redrive), "dead letter", account)
+            self.expect(isinstance(self._command, commands.Redrive) or self._is_stepped(account), "redriven", account)
             self.expect(not new.expires_ms, "ttl after redrive", new)
             account.since_ms, account.expires_ms, account.order = now_ms, new.expires_ms, (index, account.id)
         elif old.state == READY:
             self.expect(not self._is_expired(account) and not account.is_cancelled, "delivery", account)
-        account.record = new
+        was_purged, account.record = self._is_purged(account), new
+        stays_purged = was_purged and self._is_purged(account) and new.queue == old.queue and old.state != DEAD
+        if (new.queue, new.state) != (old.queue, old.state) and not stays_purged:
+            account.entered_index = index
 
     def _is_named(self, account: Account, *kinds: type) -> bool:
         return isinstance(self._command, kinds) and self._command.msg_id == account.id
@@ -169,10 +203,14 @@ class Ledger:
             if isinstance(command, commands.AckThen):
                 account.features.add("then")
             return "acknowledged"
+        if self._may_expire_in_step(account) and self._removed[queue, "purged"] == self._purged_total(queue):
+            return "expired"
         if (
             (isinstance(command, commands.Purge) and command.queue == queue and state in command.states)
             or (isinstance(command, commands.Cancel) and account.id in command.msg_ids and state in (READY, DELAYED))
             or (account.is_cancelled and self._has_returned(account))
+            or (self._is_stepped(account) and isinstance(self._stepping.step, commands.Purge))
+            or (self._is_purged(account) and self._is_replaced(account, records))
         ):
             return "purged"
         if self._is_expired(account) and (state != IN_FLIGHT or self._has_returned(account)):
@@ -187,6 +225,11 @@ class Ledger:
             return "dead_dropped"
         self.expect(False, "no loss", account)
         return "lost"
+
+    def _is_replaced(self, account: Account, records: dict[int, Message]) -> bool:
+        """Returns True if this entry has added a message to the queue, which can take over a `dedup_id`."""
+        is_added = any(id not in self.present and each.queue == account.record.queue for id, each in records.items())
+        return is_added and (account.record.details or NO_DETAILS).reserved_id != ""
 
     def _check_order(self, account: Account, left: set[int]) -> None:
         """Checks a message that is delivered or moved. `left` has the ready messages that this entry has taken."""
@@ -251,6 +294,7 @@ class Ledger:
         account = self.present[id] = Account(
             id, sent, record, (self.driver.index,), planned_ms, now_ms, sent.ttl_ms and now_ms + sent.ttl_ms,
             may_be_overtaken=bool(planned_ms) and not sent.queue.endswith(".fifo"), features={*features},
+            entered_index=self.driver.index,
         )  # fmt: skip
         self.accepted.append(account)
         if sent.dedup_id and not sent.until_done:
@@ -266,6 +310,7 @@ class Ledger:
             for each in self._in(sent.queue, READY, DELAYED, IN_FLIGHT)
             if (each.record.details or NO_DETAILS).reserved_id == sent.dedup_id
             and not each.is_cancelled
+            and not self._is_purged(each)
             and not self._is_expired(each)
         ]
 
@@ -293,6 +338,64 @@ class Ledger:
             if move.state != "running":
                 del self._owed[id]
 
+    # Sweeps
+
+    def _is_purged(self, account: Account) -> bool:
+        return any(isinstance(each.step, commands.Purge) and each.includes(account) for each in self._sweeps.values())
+
+    def _is_stepped(self, account: Account) -> bool:
+        return self._stepping is not None and self._stepping.includes(account)
+
+    def _may_expire_in_step(self, account: Account) -> bool:
+        """A step can remove an expired message itself, or let it expire by unblocking its message group."""
+        is_in_group = account.record.state == READY and account.sent.group != ""
+        return self._is_stepped(account) and is_in_group and self._is_expired(account)
+
+    def _purged_total(self, queue: str) -> int:
+        return self.store.queues[queue].counters.purged
+
+    def _begin_step(self, answer: dict[str, Any]) -> None:
+        command, self._stepping = self._command, None
+        if isinstance(command, ContinueSweep):
+            self._stepping = self._sweeps.get(command.sweep_id)
+        if not isinstance(command, StartSweep):
+            return
+        step = step_of(command.op, command.fields)
+        if isinstance(step, commands.Delete):
+            self._on_deleted(step.queue)
+            return
+        states = step.states if isinstance(step, commands.Purge) else (DEAD,)
+        self._stepping = Sweep(step, states, self.driver.index, {each.id for each in self._in(step.queue, *states)})
+        self._sweeps[int(answer.get("sweep_id", 0))] = self._stepping
+
+    def _on_deleted(self, name: str) -> None:
+        """The first step of a delete must have its whole effect."""
+        self.expect(name not in self.store.queues, "delete", name)
+        gone = {each.id for each in self._in(name, READY, DELAYED, IN_FLIGHT, DEAD)}
+        for id in gone:
+            self.present.pop(id).features.add("sweeps")
+            self.expect(queries.find(self.store, id, self.driver.time_ms, wall_ms=0) is None, "delete", id)
+        self._deleted |= gone
+        self._owed = {id: owed - gone for id, owed in self._owed.items()}
+        self._windows = {key: window for key, window in self._windows.items() if key[0] != name}
+        self._removed = Counter({key: count for key, count in self._removed.items() if key[0] != name})
+        self._known_settings.pop(name, None)
+
+    def _check_sweeps(self) -> None:
+        for id, sweep in list(self._sweeps.items()):
+            queue = sweep.step.queue
+            sweep.owed &= {each.id for each in self._in(queue, *sweep.states)}
+            if id in self.store.sweeps.running:
+                for each in self._in(queue, READY, DELAYED, IN_FLIGHT, DEAD):
+                    each.features.add("sweeps")
+                continue
+            del self._sweeps[id]
+            if isinstance(sweep.step, commands.Purge):
+                self.expect(not sweep.owed, "purge", sweep)
+            else:
+                is_done = all(self._is_purged(self.present[each]) for each in sweep.owed)
+                self.expect(is_done or self._is_full(queue), "redrive", sweep)
+
     # Queues
 
     def _size(self, name: str) -> tuple[int, int]:
@@ -305,6 +408,9 @@ class Ledger:
 
     def _check_queue(self, name: str) -> None:
         queue, now_ms = self.store.queues[name], self.driver.time_ms
+        if isinstance(self._command, commands.Configure):
+            self._known_settings[name] = queue.settings
+        self.expect(queue.settings == self._known_settings.get(name), "settings", name)
         counted = {each: getattr(queue.counters, each) for each in REMOVALS}
         self.expect(counted == {each: self._removed[name, each] for each in REMOVALS}, "counters", (name, counted))
         self.expect(queue.counters.enqueued == len(queue) + sum(counted.values()), "counters", (name, counted))

@@ -44,3 +44,10 @@ def test_every_message_is_accounted_for_with_all_features(seed):
 def test_the_ledger_finds_the_known_bugs_of_log_version_8(pair, promise):
     """Entries of that version keep their effect, so they serve as planted bugs."""
     assert any(promise in Workload(pair, seed, version=8).run().broken for seed in range(10))
+
+
+@pytest.mark.parametrize(
+    ("feature", "promise"), [("groups", "settings"), ("moves", "no loss"), ("deduplication", "deduplication")]
+)
+def test_the_ledger_finds_the_sweeps_of_log_version_9_that_undo_later_commands(feature, promise):
+    assert any(promise in Workload((feature, "sweeps"), seed, version=9).run().broken for seed in range(10))

@@ -2,19 +2,23 @@
 
 import random
 from collections.abc import Collection
+from unittest.mock import patch
 
 from msgspec.structs import astuple, replace
 
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated import commands, sweeps
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
 from mufakat_server.services.queue.replicated.state import SQS_LABEL
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, SweepStep
 from tests.services.queue.driver import Driver
 from tests.services.queue.ledger import Ledger
 
-FEATURES = ("groups", "delays", "deduplication", "dead_letters", "moves", "full_queues", "then", "schedules")
+FEATURES = (
+    "groups", "delays", "deduplication", "dead_letters", "moves", "full_queues", "then", "schedules", "sweeps",
+)  # fmt: skip
 SQS = "sqs.fifo"
 QUEUES = ("jobs", SQS)
 STEPS = 400
@@ -39,13 +43,15 @@ class Workload:
             "moves": {self._move: 10},
             "full_queues": {self._limit: 3},
             "schedules": {self._fire: 14},
+            "sweeps": {self._start_sweep: 3, self._continue_sweep: 6},
         }
         for feature in self._features:
             weights |= extra.get(feature, {})
         for queue in QUEUES:
             self._configure(queue)
-        for action in self._rng.choices([*weights], [*weights.values()], k=STEPS):
-            action()
+        with patch.object(sweeps, "SWEEP_PER_ENTRY_MAX", 1 if "sweeps" in self._features else STEPS):
+            for action in self._rng.choices([*weights], [*weights.values()], k=STEPS):
+                action()
         self._drain()
         return self._ledger
 
@@ -104,10 +110,25 @@ class Workload:
         if self._ledger.present and self._rng.random() < 0.7:
             self._apply(commands.Cancel((self._rng.choice([*self._ledger.present]),)))
         else:
-            self._apply(commands.Purge(self._rng.choice(QUEUES), (self._rng.choice([*State]),)))
+            self._sweep(commands.Purge(self._rng.choice(QUEUES), (self._rng.choice([*State]),)))
 
     def _redrive(self) -> None:
-        self._apply(commands.Redrive(self._rng.choice(QUEUES)))
+        self._sweep(commands.Redrive(self._rng.choice(QUEUES)))
+
+    def _sweep(self, step: SweepStep) -> None:
+        self._apply(StartSweep(step.OP, astuple(step)) if "sweeps" in self._features else step)
+
+    def _start_sweep(self) -> None:
+        queue = self._rng.choice(QUEUES)
+        if self._rng.random() < 0.3:
+            self._sweep(commands.Delete(queue, force=True))
+            self._configure(queue)
+        else:
+            self._sweep(commands.Purge(queue, tuple(self._rng.sample([*State], self._rng.randint(1, 3)))))
+
+    def _continue_sweep(self) -> None:
+        if running := [*self._ledger.store.sweeps.running]:
+            self._apply(ContinueSweep(self._rng.choice(running)))
 
     def _route_dead_letters(self) -> None:
         queue, other = self._rng.sample(QUEUES, 2)
@@ -139,6 +160,9 @@ class Workload:
     def _drain(self) -> None:
         """Checks that every move ends without help from consumers, and that no message is stuck."""
         ledger = self._ledger
+        for sweep_id in [*ledger.store.sweeps.running]:
+            self._apply(ContinueSweep(sweep_id))
+        ledger.expect(not ledger.store.sweeps.running, "sweeps end", ledger.store.sweeps.running)
         self._wait(max(DELAYS_MS))
         for _ in range(len(ledger.present) + 1):
             for move in [*ledger.store.moves.running()]:
@@ -152,3 +176,4 @@ class Workload:
                 self._apply(commands.Dequeue(queue, 1_000, several=True))
         self._wait(TTL_MS)
         ledger.expect(not ledger.present, "queues drain", ledger.present)
+        ledger.expect(not ledger.store.bytes and not ledger.store.consumers, "memory is freed", ledger.store.bytes)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.queue.replicated.commands import Delete, EnqueueBatch
+from mufakat_server.services.queue.replicated.commands import Configure, Delete, EnqueueBatch
 from tests.helpers import eventually
 from tests.services.protocols.sqs.server import Sqs, ask, client_of, code_of
 
@@ -64,6 +64,26 @@ async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch:
     monkeypatch.setattr(sqs.node, "apply", apply_and_send)
     await sqs.delete_queue(QueueUrl=url)
     assert await sqs.list_queues() == {}
+
+
+async def test_queue_that_is_created_during_a_delete_survives(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
+    url = await sqs.queue()
+    for _ in range(3):
+        await sqs.send_message(QueueUrl=url, MessageBody="1")
+    apply, proposed = sqs.node.apply, sqs.node.proposed
+
+    def apply_and_create(command: bytes) -> Any:
+        answer = apply(command)
+        if sqs.node.proposed == proposed + 1:
+            assert apply(encode_command(Configure("jobs", visibility_ms=7_000, begins=True)))["ok"]
+        return answer
+
+    monkeypatch.setattr(sqs.node, "apply", apply_and_create)
+    await sqs.delete_queue(QueueUrl=url)
+
+    wanted = {"VisibilityTimeout": "7", "ApproximateNumberOfMessages": "0"}
+    assert await attributes_of(sqs, url, *wanted) == wanted
 
 
 async def test_retried_delete_does_not_remove_a_recreated_queue(sqs: Sqs) -> None:

@@ -1,0 +1,39 @@
+"""Keeps the *leftovers* of a deleted queue until the steps of its delete have freed them (see `sweeps.scope`).
+
+A leftover still counts towards the bytes of the Raft group, and keeps its deadline and its consumer. Changing those
+would take one visit per message. It is in no `Queue`, and does not count as a dead letter.
+"""
+
+from .contents import QueueContents
+from .messages import DATED_MS, Message
+from .state import Queue
+
+
+def abandon(store: QueueContents, queue: Queue) -> None:
+    """Deletes a queue that still has messages. The caller must record the sweep that frees them."""
+    store.dead_bytes -= queue.dead_bytes
+    store.by_source = {pair: count for pair, count in store.by_source.items() if pair[1] != queue.name}
+    store.garbage += queue.take_parts()
+    store.forget(queue)
+
+
+def drop(store: QueueContents, message_id: int, leftover: Message) -> None:
+    if leftover.deadline_ms:
+        store.calendar.clear(message_id, leftover.deadline_ms)
+    if leftover.due_ms > DATED_MS:
+        store.dates.remove((leftover.due_ms - DATED_MS, message_id))
+    if leftover.consumer is not None:
+        store.consumers.remove_message(leftover.consumer)
+    store.messages.remove(message_id)
+    store.bytes -= leftover.counted_bytes
+
+
+def restore(store: QueueContents, message_id: int, leftover: Message) -> None:
+    if leftover.deadline_ms:
+        store.calendar.set(message_id, leftover.deadline_ms)
+    if leftover.due_ms > DATED_MS:
+        store.dates.add((leftover.due_ms - DATED_MS, message_id))
+    if leftover.consumer is not None:
+        store.consumers.add_message(leftover.consumer)
+    store.messages.put(message_id, leftover)
+    store.bytes += leftover.counted_bytes
