@@ -95,4 +95,5 @@ class Replicas:
             self._run.fail(f"the policy {policy} evicted {line.key!r} at entry {context.index}")
         if isinstance(value, Collection):
             count(f"mixed: collection evicted by {policy}")
-            self.evicted.update(value.read(0, value.count)[1])
+            # A decided large commit has already replaced an unsettled line, so its eviction loses no element.
+            self.evicted.update(() if line.key in store.unsettled else value.read(0, value.count)[1])
