@@ -49,7 +49,8 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`; `group` and `dedup_id` of
 #:         `Schedule`; the rules `AGES_SINCE`, `HASHED_IDS_SINCE`, `SCOPE_SINCE` and `LIMITED_REDRIVE_SINCE`
 #:         all groups: the archive of idempotency keys (`ARCHIVE_SINCE`); `SPLIT_RECORDS_SINCE`
-#:    10   cache: `ANNOUNCED_WRITES_SINCE`
+#:    10   cache: `ANNOUNCED_WRITES_SINCE`. Queue: `SWEEP_SCOPE_SINCE`
+#:         all groups: the scopes of idempotency keys (`SCOPES_SINCE`)
 KNOWN = 10
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
