@@ -111,8 +111,10 @@ class EvictingStore(SnapshotStore):
             self._evicted += 1
             self._net_added -= 1
             line = self._lines.next_to_evict(self.policy, self._spared_from)
-            self._drop(context, line, "evict")
-            if line.category in PERMANENT_CATEGORIES and self.policy is DEFAULT_POLICY:
+            # If the large commit has replaced this line, clients must not be told that its key was evicted.
+            is_replaced = isinstance(self.unsettled.get(line.key), Written)
+            self._drop(context, line, "move" if is_replaced else "evict")
+            if line.category in PERMANENT_CATEGORIES and self.policy is DEFAULT_POLICY and not is_replaced:
                 context.events.append((PERMANENT_EVICTED_TOPIC, None))
 
     def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:

@@ -117,6 +117,19 @@ def test_large_commit_evicts_like_a_small_one(monkeypatch, staged, kept):
     assert keys_of(log) == kept
 
 
+def test_line_that_a_large_commit_has_replaced_is_not_reported_as_evicted(monkeypatch):
+    monkeypatch.setattr(large_commits, "SETTLED_PER_ENTRY_MAX", 1)
+    log = cache(lines_max=3)
+    log.apply(redis_set("abc"))
+    begin_large(log, changes("az"))
+
+    log.apply(DecideLarge(1))
+    causes = [(each.key, each.cause) for each in log.transitions]
+    finish(log)
+
+    assert (causes, "a" in keys_of(log)) == ([("z", "write"), ("a", "move")], True)
+
+
 def test_large_commit_is_checked_by_the_policy_at_its_decision():
     log = cache(lines_max=8)
     begin_large(log, changes("abcdefgh"))
