@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from mufakat_server.services.protocols.redis.resp.replies import Encoded
+from mufakat_server.services.protocols.redis.writes import lock_grants
 from mufakat_server.services.protocols.redis.writes.late_replies import correct
+from mufakat_server.services.protocols.redis.writes.lock_grants import EXAMINED_MAX
 from mufakat_server.services.protocols.redis.writes.messages import Expiring
 from tests.simulation.test_one_writer import roles, store_of, until
 from tests.simulation.test_redis_nodes import connect, world
@@ -60,8 +62,9 @@ def late_replies(world, commands, *, before=(), is_replaced=True):
         ([script(f"{LUA_TAKE} {LUA_POP}")], b"job"),
         ([script("redis.call('hset', 'k', 'tokens', 4) redis.call('pexpire', 'k', 500) return {1, 4}")], [1, 4]),
         ([("GETEX", "held", "PX", 500)], b"A"),
+        (transaction(POP, script("redis.call('lpush', 'k', 1) return redis.call('pexpire', 'k', 500)")), [b"job", 1]),
     ],
-    ids=["counter", "value", "window", "script pop", "script count", "script job lock", "token bucket", "GETEX"],
+    ids=["counter", "value", "window", "pop", "count", "job lock", "token bucket", "GETEX", "moving window"],
 )
 def test_a_late_reply_delivers_its_data(world, commands, reply):
     assert late_replies(world, commands)[-1] == reply
@@ -86,6 +89,23 @@ def test_a_late_reply_delivers_its_data(world, commands, reply):
 )
 def test_a_late_reply_does_not_report_an_expired_lock_as_held(world, commands, reply, is_replaced):
     assert late_replies(world, commands, is_replaced=is_replaced)[-1] == reply
+
+
+def test_a_late_script_does_not_return_the_fencing_token_of_a_lock_in_a_hash(world):
+    take = "redis.call('exists', 'k') redis.call('hincrby', 'k', 'A', 1) redis.call('pexpire', 'k', 500)"
+
+    assert late_replies(world, [script(f"{take} return {{-1, redis.call('incr', 'fence')}}")]) == [EXPIRED]
+
+
+def test_plain_writes_do_not_hide_the_lock_of_a_transaction(world):
+    assert late_replies(world, transaction(*[("SET", "x", 1)] * EXAMINED_MAX, TAKE))[-1][-2:] == ["OK", None]
+
+
+@pytest.mark.parametrize(("commands", "reply"), [(transaction(TAKE, POP), ["OK", b"job"]), ([TAKE], None)])
+def test_a_leader_of_log_version_9_gets_the_replies_of_its_release(world, monkeypatch, commands, reply):
+    monkeypatch.setattr(lock_grants, "Expiring", lambda *fields: Expiring(*fields[:4]))
+
+    assert late_replies(world, commands, is_replaced=False)[-1] == reply
 
 
 def test_a_late_pipeline_has_no_error_that_would_hide_its_data(world):

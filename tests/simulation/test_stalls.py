@@ -23,18 +23,19 @@ STALLED = "ERR the command had no effect: it stalled a cache node 2 times"
 SCRIPT = "EVAL", "redis.call('keys', 'none') return redis.call('incr', 'n')", 0
 
 
-def stall(world, monkeypatch, *, times=100, is_long=True):
-    """Freezes the node for 3 s in the script's first runs; with `is_long`, only in long runs. Returns a list that
-    gets the name of each frozen node."""
+def stall(world, monkeypatch, *, seconds=3, times=100, is_long=True):
+    """Freezes the node in the script's first runs; with `is_long`, only in long runs. Returns a list that
+    gets the node's name for each such attempt."""
     stalled, run = [], Interpreter.run
 
     def stalling_run(self, staged, *arguments, **options):
-        if (staged.long_run is not None or not is_long) and len(stalled) < times:
+        is_counted = (staged.long_run is not None) == is_long
+        if (is_counted or not is_long) and len(stalled) < times:
             node = world.nodes[staged.context.node_id]
-            stalled.append(node.name)
+            stalled.extend([node.name] * is_counted)
             world.loop.after(0, node.freeze)
-            world.loop.after(3_000_000, node.thaw)
-            self._stopwatch_s = chain([0.0], repeat(3.0)).__next__
+            world.loop.after(round(seconds * 1e6), node.thaw)
+            self._stopwatch_s = chain([0.0], repeat(seconds)).__next__
         return run(self, staged, *arguments, **options)
 
     monkeypatch.setattr(Interpreter, "run", stalling_run)
@@ -113,8 +114,23 @@ def test_a_long_script_survives_many_elections_that_it_has_not_caused(world, fau
     assert world.run(run()) == b"1"
 
 
-def test_a_freeze_during_a_script_is_no_stall_if_the_script_has_used_little_processor_time(world, monkeypatch):
-    stalled, readings = stall(world, monkeypatch, times=3), count(1)
+def test_a_second_attempt_may_stall_and_complete(world, monkeypatch):
+    """The stalls are too short for an election. The first attempt is lost for another reason."""
+    leader, origin, _ = roles(world)
+    stalled = stall(world, monkeypatch, seconds=0.32, is_long=False)
+
+    async def run():
+        script = await start_script(origin, "redis.call('incr', 'n')", 2, "return redis.call('get', 'n')")
+        await asyncio.sleep(1)
+        leader.stop()
+        return await script
+
+    assert (world.run(run()), len(stalled)) == (b"1", 2)
+
+
+@pytest.mark.parametrize("is_long", [True, False], ids=["long run", "batch"])
+def test_a_freeze_is_no_stall_if_the_script_has_used_little_processor_time(world, monkeypatch, is_long):
+    stalled, readings = stall(world, monkeypatch, times=3, is_long=is_long), count(1)
     for node in world.nodes.values():
         node.context.environment = replace(node.context.environment, cpu_s=lambda: next(readings) / 1000)
 

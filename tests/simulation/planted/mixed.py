@@ -24,7 +24,7 @@ BUGS = (
     _bug(
         "late_reply_replaces_the_data_of_a_script",
         _REDIS + "writes.lock_grants:grants_of",
-        "reply in STATUSES",
+        "command.reply in STATUSES",
         "True",
         symptom="a script pops a job and sets a short expiry, and its client gets only an error",
         also=(_COUNTER_IS_A_LOCK,),
@@ -32,7 +32,7 @@ BUGS = (
     _bug(
         "late_reply_is_corrected_only_for_a_replaced_lock",
         _REDIS + "writes.late_replies:is_lost",
-        "each.is_lock or is_replaced",
+        "is_lock or is_replaced",
         "is_replaced",
         symptom="a client believes that it holds a lock that has expired",
     ),

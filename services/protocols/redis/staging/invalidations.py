@@ -5,7 +5,8 @@ order the commands ran, and it takes each stored line as new. So the view must h
 commands, and must not write it back.
 
 Redis commands only pass on the tags of existing values. Such a value is invalid once its key has changed, whether
-that happened before or after the value's own change.
+that happened before or after the value's own change. The view removes it like a deleted key, which also
+invalidates the value's own key tag. That can remove too much, but serves nothing stale.
 """
 
 from collections.abc import Callable

@@ -19,7 +19,7 @@ from ..staging.changes import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChange
 from ..staging.long_runs import Abandoned, NeedsLongRun
 from ..staging.types import NotUpgraded, RowNotRead, TooMuchWork
 from ..table import COMMANDS, Arguments, Command, find
-from .lock_grants import EXAMINED_MAX, LOCK_COMMANDS, STATUSES, LockCommand, grants_of
+from .lock_grants import EXAMINED_MAX, LOCK_COMMANDS, STATUSES, LockCommand, grants_of, is_unconditional
 from .messages import STALLS_MAX, CommandRequest, Reply
 
 #: Maximum number of commands in a batch. Their work is limited by `SLICE_STEPS`.
@@ -60,6 +60,8 @@ class Job(Struct, eq=False):
     request: CommandRequest
     #: If set, the first command does not run and gets this reply.
     preset: Any = None
+    #: True if the current attempt has stalled this node. An attempt is a run in a batch and the long run after it.
+    has_stalled: bool = False
 
 
 def is_for_origin(command: Command) -> bool:
@@ -79,12 +81,13 @@ class Batch:
         #: The conditions of the write: the versions that each command has read, and `ConditionalWrite.missing`.
         self._versions: list[dict[str, int]] = []
         self.missing: list[tuple[str, int]] = []
-        #: `(request, position of the command, milliseconds)`, also for commands that were undone.
-        self.blocking: list[tuple[CommandRequest, int, int]] = []
+        #: `(job, position of the command, milliseconds)`, also for commands that were undone.
+        self.blocking: list[tuple[Job, int, int]] = []
         self._is_full = False
         self._clients: dict[tuple[Any, ...], RedisCall] = {}
-        #: The lock commands of the current transaction.
+        #: The lock commands of the current transaction, and whether it returns more than statuses.
         self._lock_commands: list[LockCommand] = []
+        self._has_data = False
 
     def versions(self) -> Iterator[tuple[str, int]]:
         return (item for versions in self._versions for item in versions.items() if item[1] != CHANGED)
@@ -110,7 +113,7 @@ class Batch:
             except (NotUpgraded, RowNotRead):
                 obstacle = Verdict.UNSUPPORTED
             if staged.blocked_s > BLOCKING_S:
-                self.blocking.append((request, position, round(1000 * staged.blocked_s)))
+                self.blocking.append((job, position, round(1000 * staged.blocked_s)))
             if obstacle is None:
                 self._accept(request, position, reply, outcomes)
             else:
@@ -145,7 +148,7 @@ class Batch:
             self.missing += [(name, request.watched_index) for name, found in request.watched.items() if not found]
         if request.is_transaction and changed:
             for command in self._lock_commands:
-                reply.expiring += grants_of(staged, command, position, request.watched or ())
+                reply.expiring += grants_of(staged, command, position, request.watched or (), self._has_data)
         elif changed and (words := request.commands[position])[0].upper() in LOCK_COMMANDS:
             reply.expiring += grants_of(staged, LockCommand(words, changed, outcomes[0]), position)
 
@@ -153,8 +156,10 @@ class Batch:
         request, staged = job.request, self.staged
         if job.preset is not None:
             return [encode(job.preset, request.protocol)]
-        if request.stalls and [*request.stalls.values()].count(position) >= STALLS_MAX:
-            return [encode(_STALLED, request.protocol)]
+        if request.stalls and staged.long_run is None:
+            job.has_stalled = False
+            if [*request.stalls.values()].count(position) >= STALLS_MAX:
+                return [encode(_STALLED, request.protocol)]
         try:
             if request.is_transaction:
                 return self._run_transaction(request)
@@ -185,7 +190,7 @@ class Batch:
                 return []
         outcomes: list[bytes | int] = []
         encoded = [b"*%d\r\n" % len(request.commands)]
-        size, has_data = len(encoded[0]), False
+        size, self._has_data = len(encoded[0]), False
         for words in request.commands:
             staged.spend(COMMAND_STEPS)
             command, mark = find(words), staged.mark(1)
@@ -208,10 +213,11 @@ class Batch:
                 staged.spend(len(piece) // BYTES_PER_STEP)
                 encoded.append(piece)
                 size += len(piece)
-            has_data |= encoded[first] not in STATUSES
-            if words[0].upper() in LOCK_COMMANDS and len(lock_commands) < EXAMINED_MAX:
+            self._has_data |= encoded[first] not in STATUSES
+            is_examined = words[0].upper() in LOCK_COMMANDS and len(lock_commands) < EXAMINED_MAX
+            if is_examined and (request.watched or not is_unconditional(words)):
                 lock_commands.append(LockCommand(words, staged.changed_since(mark), encoded[first], start, size))
-        if request.watched and not has_data:
+        if request.watched and not self._has_data:
             # A client that has watched its lock may take any array as success, so the whole reply must be corrected.
             for position, each in enumerate(lock_commands):
                 if not request.watched.keys().isdisjoint(each.changed):

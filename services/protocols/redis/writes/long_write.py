@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext
 from enum import Enum, auto
+from functools import partial
 from typing import Any
 
 from mufakat_server.common.system.runtime import settle
@@ -26,7 +27,7 @@ from ..views import Views
 from .batch import Batch, Job
 from .log_commands import parts_of, refusal_of
 from .reservations import LISTINGS_MAX, Reservations
-from .stalls import SliceWatch
+from .stalls import StallRecords
 from .unapplied import Origin
 
 #: A larger part has one large value or element, and is replicated in pieces.
@@ -54,9 +55,9 @@ class LongWrite:
         self.last_index = 0
         #: The result of the entry that has failed, or that would fail.
         self.failure: dict[str, Any] | None = None
-        watch = SliceWatch(context, origin.boot, job.request)
+        timing = partial(context.parts[StallRecords].timing, origin.boot, job)
         # The later phases run none of the client's code, and their steps are bounded.
-        self._run = LongRun(lambda: watch.timing() if self.phase is Phase.RUNNING else nullcontext())
+        self._run = LongRun(lambda: timing() if self.phase is Phase.RUNNING else nullcontext())
         self._turn: asyncio.Future[None] | None = None
 
     def start(self, interpreter: Interpreter, on_bug: Callable[[Exception], None]) -> None:

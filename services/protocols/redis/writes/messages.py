@@ -103,7 +103,7 @@ class Expiring(Struct, array_like=True):
     is_lock: bool
     # A leader of log version 9 does not send these fields, and its followers ignore them.
     #: True for a single command. A script has no known reply for a failure.
-    is_plain: bool = False
+    is_plain: bool | None = None
     #: The byte range of the command's reply within the reply of its transaction. Otherwise both are 0.
     start: int = 0
     stop: int = 0

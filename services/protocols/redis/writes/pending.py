@@ -51,7 +51,12 @@ class Pending(Struct, eq=False):
         if reply.expiring:
             node = context.nodes[GROUP]
             waited_ms = node.now_ms() - self.since_ms
-            if lost := [each for each in reply.expiring if is_lost(node, replied, each, waited_ms, is_current)]:
+            lost = [
+                each
+                for each in reply.expiring
+                if is_lost(node, replied, each, outcomes[each.position], waited_ms, is_current)
+            ]
+            if lost:
                 correct(outcomes, lost, self.request.protocol, is_late=waited_ms >= LATE_MS)
         if self.on_done is not None and reply.tracked is not None:
             self.on_done(reply.tracked[0], set(reply.tracked[1]), replied.index)

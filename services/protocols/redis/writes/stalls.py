@@ -19,14 +19,15 @@ from mufakat_server.raft.peer_messages import Beacon
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
 
-from .messages import STALLS_MAX, CommandRequest
+from .batch import Job
+from .messages import STALLS_MAX
 from .pending import Pending
 
 #: The names of the beacons (`raft.queries`) with an origin's question and a former leader's report.
 QUESTION, REPORT = b"redis.stalls?", b"redis.stalls"
 #: A node remembers the stalls of this many requests.
 KEPT_MAX = 1_000
-#: A slice of a long run with less processor time has not caused a stall. Its process was frozen or had to wait.
+#: A batch or a slice of a long run with less processor time has caused no stall. Its process was frozen.
 STALL_CPU_S_MIN = 0.05
 #: If missing reports could bring a request to `STALLS_MAX`, it waits for them: briefly without a known stall,
 #: because the former leaders may be dead, and longer with one.
@@ -50,20 +51,35 @@ class StallRecords:
         self._kept: dict[tuple[str, int], dict[str, int]] = {}
         self._node.queries.beacons[QUESTION] = self._on_question
 
-    def on_blocked(self, boot: str, request: CommandRequest, position: int, blocked_ms: int) -> bool:
-        """Counts a stall if the command has blocked this node long enough to endanger its term. Returns whether
-        it did."""
-        if 2 * blocked_ms < self._context.settings.election_timeout_min_ms:
-            return False
+    def has_worked(self, since_cpu_s: float) -> bool:
+        """Returns False if this process has used too little processor time to have stalled itself."""
+        cpu_s = self._context.environment.cpu_s()
+        # A simulated node has no processor time, so its clock alone decides.
+        return not cpu_s or cpu_s - since_cpu_s >= STALL_CPU_S_MIN
+
+    def on_blocked(self, boot: str, job: Job, position: int, blocked_ms: int) -> None:
+        """Counts the job's attempt if the command has blocked this node long enough to endanger its term."""
+        if job.has_stalled or 2 * blocked_ms < self._context.settings.election_timeout_min_ms:
+            return
+        request, job.has_stalled = job.request, True
         stalls = request.stalls = self._kept[boot, request.number] = request.stalls or {}
         stalls[self._context.new_waiter_id()] = position
         if len(self._kept) > KEPT_MAX:
             del self._kept[next(iter(self._kept))]
         log.warning("a Redis command has stalled this node", "", blocked_ms=blocked_ms, client=request.address)
-        return True
+
+    @contextmanager
+    def timing(self, boot: str, job: Job) -> Iterator[None]:
+        """Times one slice of the job's long run, until the event loop continues."""
+        environment = self._context.environment
+        began_ms, began_cpu_s = environment.clock_ms(), environment.cpu_s()
+        yield
+        if self.has_worked(began_cpu_s):
+            loop = asyncio.get_running_loop()
+            loop.call_soon(lambda: self.on_blocked(boot, job, 0, environment.clock_ms() - began_ms))
 
     def _on_question(self, peer: str, body: bytes) -> None:
-        # The question may have arrived during a stall that `SliceWatch` is about to count.
+        # The question may have arrived during a stall that `timing` is about to count.
         asyncio.get_running_loop().call_soon(self._report, peer, *_unpack(body))
 
     def _report(self, peer: str, boot: str, term: int, known: Known) -> None:
@@ -73,29 +89,6 @@ class StallRecords:
             stalls[number] |= known[number]
         self._node.send(Beacon(self._node.id, peer, REPORT, pack_known((boot, term, stalls))))
         self._node.wake()
-
-
-class SliceWatch:
-    """Times the slices of one long run at the leader, and counts at most one stall for it."""
-
-    def __init__(self, context: NodeContext, boot: str, request: CommandRequest) -> None:
-        self._environment, self._records = context.environment, context.parts[StallRecords]
-        self._boot, self._request = boot, request
-        self._has_stalled = False
-
-    @contextmanager
-    def timing(self) -> Iterator[None]:
-        began_ms, began_cpu_s = self._environment.clock_ms(), self._environment.cpu_s()
-        yield
-        cpu_s = self._environment.cpu_s()
-        # A simulated node has no processor time, so its clock alone decides.
-        if not cpu_s or cpu_s - began_cpu_s >= STALL_CPU_S_MIN:
-            asyncio.get_running_loop().call_soon(self._on_loop_resumed, began_ms)
-
-    def _on_loop_resumed(self, began_ms: int) -> None:
-        if not self._has_stalled:
-            blocked_ms = self._environment.clock_ms() - began_ms
-            self._has_stalled = self._records.on_blocked(self._boot, self._request, 0, blocked_ms)
 
 
 class StallReports:

@@ -176,9 +176,11 @@ class Writer:
         staged = self._views.open(partial(self._unapplied.line, time_ms), time_ms)
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
         batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
+        cpu_s = self._context.environment.cpu_s()
         data, edits = self._fill(batch, origin, is_large_open)
-        for blocking in batch.blocking:
-            self._context.parts[StallRecords].on_blocked(origin.boot, *blocking)
+        if batch.blocking and (records := self._context.parts[StallRecords]).has_worked(cpu_s):
+            for blocking in batch.blocking:
+                records.on_blocked(origin.boot, *blocking)
         if data is None or len(data) > BATCH_BYTES_MAX:
             self._long += [(origin, job) for job in batch.jobs]
         elif batch.jobs:
