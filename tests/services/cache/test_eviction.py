@@ -124,10 +124,9 @@ def test_line_that_a_large_commit_has_replaced_is_not_reported_as_evicted(monkey
     begin_large(log, changes("az"))
 
     log.apply(DecideLarge(1))
-    causes = [(each.key, each.cause) for each in log.transitions]
-    finish(log)
+    log.apply(SettleLarge())
 
-    assert (causes, "a" in keys_of(log)) == ([("z", "write"), ("a", "move")], True)
+    assert [(each.key, each.cause) for each in log.transitions] == [("a", "move"), ("a", "write"), ("b", "evict")]
 
 
 def test_large_commit_is_checked_by_the_policy_at_its_decision():
