@@ -57,8 +57,8 @@ class TrackedClient:
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
         self.keys: set[str] = set()
-        #: The prefixes of the client's token, if the token has changed. The tracked keys may then lie outside them.
-        self.token_prefixes: tuple[bytes, ...] = ()
+        #: The prefixes of the client's current token. They restrict `prefixes` and `keys`, which may be wider.
+        self.token_prefixes: tuple[bytes, ...] = (b"",)
         #: Unsent invalidations: key -> index of the entry that last changed it.
         self._changed: dict[str, int] = {}
         self._changed_bytes = 0
@@ -76,7 +76,7 @@ class TrackedClient:
 
     def on_changed(self, key: str, index: int) -> None:
         """Queues an invalidation of `key`."""
-        if self._has_lost or (self.token_prefixes and not key_in(key)[1].startswith(self.token_prefixes)):
+        if self._has_lost or not key_in(key)[1].startswith(self.token_prefixes):
             return
         if not self._changed:
             self.receiver.push_soon(self.take_message)
@@ -208,7 +208,7 @@ class Tracking:
                 self._invalidate(key, transition.index)
             given = key_in(key)[1] if self._broadcasts else b""
             for client in self._broadcasts:
-                if given.startswith(client.prefixes):
+                if given.startswith(client.token_prefixes) and given.startswith(client.prefixes):
                     client.on_changed(key, transition.index)
 
     def _on_lost(self, _: Any) -> None:

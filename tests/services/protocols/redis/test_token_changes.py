@@ -8,6 +8,7 @@ from tests.services.protocols.redis.token_tools import (
     CLIENT,
     LIMITED,
     LIMITED_ADMIN,
+    OTHER,
     READER,
     connect_as,
     require_tokens,
@@ -74,6 +75,22 @@ async def test_tracking_follows_a_wider_token(redis, admin):
 
     await admin("SET", "other:1", 1)
 
+    assert [b"invalidate", [b"other:1"]] == await client.heard()
+
+
+@pytest.mark.parametrize(("token", "prefixes"), [(OTHER, [b"other:"]), (CLIENT, [])], ids=["other", "wider"])
+async def test_broadcast_without_a_prefix_follows_the_token(redis, admin, token, prefixes):
+    client = await connect_as(redis, LIMITED)
+    await client.together(("HELLO", 3), ("CLIENT", "TRACKING", "ON", "BCAST"))
+    assert [b"own:"] == (await client("CLIENT", "TRACKINGINFO"))[b"prefixes"]
+
+    await client("AUTH", token)
+
+    if token == OTHER:
+        assert ALL == await client.heard()
+        await admin("SET", "own:1", 1)
+    assert prefixes == (await client("CLIENT", "TRACKINGINFO"))[b"prefixes"]
+    await admin("SET", "other:1", 1)
     assert [b"invalidate", [b"other:1"]] == await client.heard()
 
 

@@ -7,6 +7,8 @@ from mufakat_server.common.settings.tokens import Token, Tokens
 ADMIN, CLIENT, READER = "secret-of-admin", "secret-of-client", "secret-of-reader"
 #: These two may use only keys that begin with `own:`.
 LIMITED, LIMITED_ADMIN = "secret-of-shop", "secret-of-owner"
+#: This one may use only keys that begin with `other:`.
+OTHER = "secret-of-neighbor"
 
 _TOKENS = (
     Token("admin", ADMIN, "admin"),
@@ -14,6 +16,7 @@ _TOKENS = (
     Token("reader", READER, "reader"),
     Token("client", LIMITED, "shop", ("own:",)),
     Token("admin", LIMITED_ADMIN, "owner", ("own:",)),
+    Token("client", OTHER, "neighbor", ("other:",)),
 )
 
 

@@ -35,10 +35,12 @@ def track(session: Session, arguments: Arguments) -> Any:
         raise RedisError(f"ERR together the prefixes exceed {bytes_max} bytes (raise MUFAKAT_NAME_BYTES_MAX)")
     choice = _choice(flags)
     _check(tracked if session.tracked else None, flags, choice, prefixes)
-    if b"BCAST" in flags:
-        prefixes = prefixes or [*session.call.key_prefixes]
     for prefix in prefixes:
         session.call.check_key(prefix)
+    if b"BCAST" in flags:
+        # The empty prefix covers the keys of whichever token the client has when a key changes.
+        prefixes = prefixes or [b""]
+    tracked.token_prefixes = session.call.key_prefixes
     context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked
@@ -174,6 +176,7 @@ def describe(session: Session, arguments: Arguments) -> Any:
     if tracked is None:
         return {b"flags": [b"off"], b"redirect": -1, b"prefixes": []}
     redirected = _redirection_of(session)
+    prefixes = tracked.token_prefixes if b"" in tracked.prefixes else tracked.prefixes
     flags = {
         b"on": True,
         b"bcast": bool(tracked.prefixes),
@@ -187,7 +190,7 @@ def describe(session: Session, arguments: Arguments) -> Any:
     return {
         b"flags": [name for name, is_set in flags.items() if is_set],
         b"redirect": redirection(session, []),
-        b"prefixes": [prefix for prefix in tracked.prefixes if prefix],
+        b"prefixes": [prefix for prefix in prefixes if prefix],
     }
 
 
