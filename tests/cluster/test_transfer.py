@@ -176,6 +176,7 @@ def test_replica_without_its_primary_is_copied_with_a_warning(nodes, source):
     assert (result.exit_code, nodes.client().keys(), "All are equal" in result.output) == (0, [b"old"], False)
     assert "Warning: The source is a replica without contact" in dry.output
     assert "Warning: The source is a replica without contact" in result.output.partition("Copied 1 key")[2]
+    assert "It was not compared with its primary" in result.output.partition("Copied 1 key")[2]
 
 
 def test_json_that_changes_its_type_is_reported_on_both_ways(nodes, tmp_path):

@@ -61,6 +61,9 @@ def _compare(source: Source, target: Target, limits: SizeLimits, before: Survey)
             "The two sides differ, because a program has written to one of them. Stop all writers, then repeat the "
             "command with --replace."
         )
+    if source.is_replica:
+        # A replica does not know whether it lags, or whether its primary is a replica that is cut off.
+        echo("The source is a replica. It was not compared with its primary.")
     compared = f"Compared {counted(after.keys.total())} in {time.monotonic() - started:.0f} s"
     if lines := omissions(after, "Not copied"):
         echo("\n".join(lines))

@@ -5,6 +5,7 @@ as proof that there is no data.
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
@@ -25,9 +26,12 @@ SKEW_SECONDS_MAX = 5
 #: By default, a primary pings its replicas every 10 s. A replica calls a silent link down only after 60 s.
 PRIMARY_SILENCE_SECONDS_MAX = 15
 #: Maximum number of databases that are tried if `INFO` lists none.
-PROBED_DATABASES_MAX = 1_024
+PROBED_DATABASES_MAX = 16_384
 #: The replies of `PTTL` and `PEXPIRETIME` that are not times.
 _NO_EXPIRY, _NO_KEY = -1, -2
+
+#: A database number -> its counters in `INFO`.
+_Keyspace = dict[int, dict[str, int]]
 
 
 def info_of(link: Link, *section: bytes) -> dict[str, str]:
@@ -55,26 +59,25 @@ class Scan:
     def records(self) -> Iterator[Record | Skipped]:
         if self._has_functions():
             yield Skipped(0, None, "a library of functions")
-        keyspace = self._keyspace()
+        info, keyspace = info_of(self._link), self._keyspace()
         total = max(1, sum(each.get("keys", 0) for each in keyspace.values()))
-        permanent: dict[int, int] = {}
-        count = overdue = 0
+        found, permanent = Counter[int](), Counter[int]()
+        overdue = 0
         for database in self._selected_databases(sorted(keyspace)):
-            permanent[database] = 0
             for page in self._pages(database):
                 past_ms = wall_us() // 1000 - 1000 * SKEW_SECONDS_MAX
                 expiries_ms = [each.expires_at_ms for each in page if isinstance(each, Record) and each.expires_at_ms]
                 permanent[database] += len(page) - len(expiries_ms)
                 overdue += sum(each < past_ms for each in expiries_ms)
-                count += len(page)
-                self.fraction = min(1.0, count / total)
+                found[database] += len(page)
+                self.fraction = min(1.0, found.total() / total)
                 yield from page
         if overdue:
             self.warnings.append(
                 f"The source serves {counted(overdue)} whose expiry has passed on this host. Such keys are not "
                 "copied. Correct the clocks, then repeat the command."
             )
-        self._check_counts(permanent)
+        self._check_counts(info, keyspace, found, permanent)
         self._check_role()
 
     def _has_functions(self) -> bool:
@@ -89,7 +92,7 @@ class Scan:
                 self.warnings.append("The source may have functions. To find out, add the ACL rule +function|list.")
             return False
 
-    def _keyspace(self) -> dict[int, dict[str, int]]:
+    def _keyspace(self) -> _Keyspace:
         """Returns the counters of each database that `INFO` lists. Garnet lists them only if the section is named."""
         try:
             info = info_of(self._link, b"keyspace")
@@ -104,7 +107,9 @@ class Scan:
     def _selected_databases(self, listed: list[int]) -> Iterator[int]:
         """Yields the number of each database that may have keys, while the link is in that database."""
         yield 0
-        for database in [each for each in listed if each] if listed else self._probed_databases():
+        if not listed:
+            yield from self._probed_databases()
+        for database in filter(None, listed):
             try:
                 self._link.ask(b"SELECT", b"%d" % database)
             except Rejected as error:
@@ -115,8 +120,15 @@ class Scan:
                 ) from error
             yield database
 
-    def _probed_databases(self) -> range:
-        for database in range(1, PROBED_DATABASES_MAX + 1):
+    def _probed_databases(self) -> Iterator[int]:
+        if _optional(self._link, b"SELECT", b"%d" % PROBED_DATABASES_MAX) is not None:
+            # Some servers accept every number and stay in one database, whose keys would be copied many times.
+            self.warnings.append(
+                f"INFO lists no database, and SELECT accepts even the number {PROBED_DATABASES_MAX:,}. "
+                "Only database 0 was read. If other databases have keys, import an RDB file."
+            )
+            return
+        for database in range(1, PROBED_DATABASES_MAX):
             try:
                 self._link.ask(b"SELECT", b"%d" % database)
             except Rejected as error:
@@ -125,10 +137,8 @@ class Scan:
                         f"INFO lists no database, and the user may not select database {database}. It may have keys. "
                         "To find out, add the ACL rule +select."
                     )
-                return range(1, database)
-        # Some servers accept every number and stay in one database, whose keys would be copied many times.
-        self.warnings.append("INFO lists no database, and SELECT accepts every number. Only database 0 was read.")
-        return range(0)
+                return
+            yield database
 
     def _pages(self, database: int) -> Iterator[list[Record | Skipped]]:
         # `SCAN` may return a key twice.
@@ -171,31 +181,62 @@ class Scan:
                 raise reply
         return replies
 
-    def _check_counts(self, permanent: dict[int, int]) -> None:
-        """Compares only keys without an expiry, because `INFO` also counts expired keys until they are freed."""
-        for database, counters in self._keyspace().items():
-            expected = counters.get("keys", 0) - counters.get("expires", 0)
-            if (found := permanent.get(database, 0)) < expected:
-                self.warnings.append(
-                    f"INFO counts {counted(expected)} without an expiry in database {database}, but SCAN found "
-                    f"{found:,}. Stop all writers. If the source is a proxy, import the servers behind it."
-                )
+    def _check_counts(
+        self, first_info: dict[str, str], first: _Keyspace, found: Counter[int], permanent: Counter[int]
+    ) -> None:
+        """Compares the keys that were found with `INFO`. `first_info` and `first` were read before the scan."""
+        last, info = self._keyspace(), info_of(self._link)
+        # A primary frees the expired keys that `SCAN` meets. A replica hides them, but still counts them.
+        writes = None if "master_link_status" in info else _writes_between(first_info, info)
+        for database, counters in last.items():
+            keys = counters.get("keys", 0)
+            if permanent[database] < (expected := keys - counters.get("expires", 0)):
+                claim, count = f"{counted(expected)} without an expiry", permanent[database]
+            # `SCAN` must find only the keys that exist all the time, and each write may have added a key.
+            elif writes is not None and found[database] < min(keys - writes, first.get(database, {}).get("keys", 0)):
+                claim, count = counted(keys), found[database]
+            else:
+                continue
+            self.warnings.append(
+                f"INFO counts {claim} in database {database}, but SCAN found {count:,}. Stop all writers. If the "
+                "source is a proxy, import the servers behind it."
+            )
 
     def _check_role(self) -> None:
         info = info_of(self._link)
-        silence_seconds = int(info.get("master_last_io_seconds_ago", 0))
-        if info.get("master_link_status", "up") != "up" or silence_seconds > PRIMARY_SILENCE_SECONDS_MAX:
-            self.warnings.append(
-                "The source is a replica without contact to its primary, so it may lack later writes. If the primary "
-                "still exists, import it with --replace."
-            )
+        risk = "It may lack later writes. If the primary still exists, import it with --replace."
+        if info.get("master_link_status", "up") != "up":
+            self.warnings.append(f"The source is a replica without contact to its primary. {risk}")
+        elif (seconds := int(info.get("master_last_io_seconds_ago", 0))) > PRIMARY_SILENCE_SECONDS_MAX:
+            # The primary may be idle and send its pings rarely, or it may hang.
+            self.warnings.append(f"The source is a replica that last heard from its primary {seconds} s ago. {risk}")
         if info.get("cluster_enabled") == "1":
-            lines = (_optional(self._link, b"CLUSTER", b"INFO") or b"").split()
-            # A node that has just started reports the size 1 in any cluster.
-            if not {b"cluster_state:ok", b"cluster_size:1"} <= {*lines}:
-                self.warnings.append(
-                    "The source has only the keys of its own slots in a Redis Cluster. Import each primary."
-                )
+            self._check_shards()
+
+    def _check_shards(self) -> None:
+        try:
+            lines = self._link.ask(b"CLUSTER", b"INFO").split()
+        except Rejected as error:
+            is_denied = error.code == "NOPERM"
+            remedy = "To find out, add the ACL rule +cluster|info." if is_denied else "Import each primary."
+            self.warnings.append(f"The source is part of a Redis Cluster that may have other shards. {remedy}")
+            return
+        # A node that has just started reports the size 1 in any cluster.
+        if not {b"cluster_state:ok", b"cluster_size:1"} <= {*lines}:
+            self.warnings.append(
+                "The source has only the keys of its own slots in a Redis Cluster. Import each primary."
+            )
+
+
+def _writes_between(first: dict[str, str], last: dict[str, str]) -> int | None:
+    """Returns the number of changes between two replies to `INFO`, or None if it is unknown.
+
+    A save resets the counter. A server counts as idle if it has no changes since that save, or has no counter.
+    """
+    before, after = (int(each.get("rdb_changes_since_last_save", 0)) for each in (first, last))
+    if after >= before and first.get("rdb_last_save_time") == last.get("rdb_last_save_time"):
+        return after - before
+    return None if after else 0
 
 
 def _optional(link: Link, *words: bytes) -> Any:

@@ -30,7 +30,7 @@ _GZIP_START = b"\x1f\x8b"
 #: By the code of an error reply.
 _ADVICE = {
     "NOAUTH": f" Give the password in {PASSWORD_VARIABLE}, or in the URL.",
-    "NOPERM": " The user needs these ACL rules: ~* +@read +@connection +select +info +time",
+    "NOPERM": " The user needs these ACL rules: ~* +@read +@connection +select +info +time +cluster|info",
     "MASTERDOWN": " Import the primary. If it is lost, run `CONFIG SET replica-serve-stale-data yes` here.",
 }
 
@@ -40,6 +40,7 @@ class Source(Protocol):
     name: str
     #: The `maxmemory-policy` of the source, or "" if it is unknown.
     policy: str
+    is_replica: bool
     #: Sentences for the report.
     notes: list[str]
     #: The reasons to believe that data is missing, as of the last complete call of `records`.
@@ -71,6 +72,7 @@ class FileSource:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.name, self.policy, self.fraction = str(path), "", 0.0
+        self.is_replica = False
         self.notes: list[str] = []
         self.warnings: list[str] = []
 
@@ -115,13 +117,14 @@ class ServerSource:
             info, time_ms = info_of(link), time_ms_of(link)
         skew_seconds = 0 if time_ms is None else abs(time_ms - wall_us() // 1000) // 1000
         self.policy = info.get("maxmemory_policy", "")
+        self.is_replica = "master_link_status" in info
         if "mufakat_version" in info:
             raise UsageError(f"{self._endpoint} is a Mufakat node. {BACKUP_ADVICE}")
         if "sentinel_masters" in info:
             raise UsageError(f"{self._endpoint} is a Sentinel, which has no keys. Give the URL of its primary.")
         if urlsplit(url).path.strip("/"):
             self.notes.append("All databases are copied, not only the one in the URL.")
-        if "master_link_status" in info:
+        if self.is_replica:
             self.notes.append("This server is a replica. It is not compared with its primary.")
         if skew_seconds > SKEW_SECONDS_MAX:
             self.notes.append(f"Its clock is {skew_seconds} s off this host's clock. Keys keep their expiry dates.")

@@ -130,14 +130,60 @@ def test_server_that_ignores_select_is_read_once(server, monkeypatch):
 
 
 @needs_redis
-@pytest.mark.parametrize(("counters", "is_short"), [("keys=0", False), ("keys=9,expires=8", False), ("keys=9", True)])
-def test_keys_that_scan_misses_are_reported_unless_they_may_have_expired(server, monkeypatch, counters, is_short):
-    change_info(monkeypatch, db0=counters)
+def test_empty_server_with_many_databases_gets_no_warning(start):
+    assert read(start("--databases", "2048")) == ([], "")
 
+
+@needs_redis
+@pytest.mark.parametrize("meanwhile", ["PING", "SAVE", "INCR key:1"])
+@pytest.mark.parametrize(("seconds", "claim"), [(None, "100 keys without an expiry"), (1_000, "100 keys")])
+def test_keys_that_scan_misses_are_reported(start, monkeypatch, meanwhile, seconds, claim):
+    server = start()
+    for number in range(100):
+        server.set(f"key:{number}", 1, ex=seconds)
+
+    def narrowed(words):
+        if words[0] != b"SCAN":
+            return words
+        server.execute_command(*meanwhile.split())
+        return (*words, b"MATCH", b"key:1")
+
+    change_commands(monkeypatch, narrowed)
+
+    assert f"INFO counts {claim} in database 0, but SCAN found 1." in read(server)[1]
+
+
+@needs_redis
+@pytest.mark.parametrize("saves", [False, True])
+def test_keys_that_are_replaced_during_the_scan_cause_no_warning(start, monkeypatch, saves):
+    server = start()
+    for number in range(60):
+        server.set(f"old:{number}", 1, ex=1_000)
+
+    def rename_before_dump(words):
+        if words[0] == b"DUMP" and words[1].startswith(b"old:"):
+            if saves:
+                server.save()
+            server.rename(words[1], b"new" + words[1])
+        return words
+
+    change_commands(monkeypatch, rename_before_dump)
     records, warnings = read(server)
 
-    assert records == [KEY, OTHER_KEY]
-    assert "9 keys without an expiry in database 0, but SCAN found 1" in warnings if is_short else not warnings
+    assert (len(records) < server.dbsize(), warnings) == (True, "")
+
+
+@needs_redis
+def test_expired_keys_that_info_still_counts_cause_no_warning(start):
+    primary = start("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0")
+    replica = start("--replicaof", "127.0.0.1", str(primary.port))
+    wait_until(lambda: replica.info()["master_link_status"] == "up")
+    primary.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    for number in range(100):
+        primary.set(f"key:{number}", 1, px=1)
+    wait_until(lambda: (replica.dbsize(), replica.keys()) == (100, []))
+
+    assert read(replica) == read(primary) == ([], "")
 
 
 @needs_redis
@@ -168,7 +214,7 @@ def test_replica_is_trusted_only_while_it_hears_its_primary(server, start, monke
 
     with monkeypatch.context() as silent:
         change_info(silent, master_last_io_seconds_ago="40")
-        assert "replica without contact" in read(replica)[1]
+        assert "replica that last heard from its primary 40 s ago" in read(replica)[1]
 
     replica.replicaof("127.0.0.1", free_port())
     records, warnings = read(replica)
@@ -186,6 +232,9 @@ def test_node_of_a_cluster_is_complete_only_as_the_single_shard(start):
 
     server.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     wait_until(lambda: read(server) == ([], ""))
+
+    assert "add the ACL rule +cluster|info" in read(server, reader_with(server, []))[1]
+    assert read(server, reader_with(server, ["+cluster|info"])) == ([], "")
 
 
 @needs_redis
