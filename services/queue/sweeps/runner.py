@@ -21,9 +21,10 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.machine import machine_of
 
 from ..local.consuming import store_of
-from ..replicated.commands import Delete
+from ..replicated.commands import Delete, Purge, Redrive
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after
 from .scope import SWEEP_SCOPE_SINCE
+from .state import SweepRecord
 
 #: How long a request retries one step, which covers an election, and the pause between the attempts.
 RETRY_S_MAX = 10.0
@@ -48,6 +49,8 @@ async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) ->
     """
     node, counted = call.node(), COUNTED[type(step)]
     if machine_of(node).version >= StartSweep.SINCE:
+        if isinstance(step, Purge):
+            await _wait_redrives(call, step.queue)
         result = await call.replicate_at(node, StartSweep(step.OP, astuple(step)), step)
     elif background:
         # Older releases reject the field with the same status, so a client needs only one fallback.
@@ -73,8 +76,23 @@ async def wait_old_deletes(call: Call, name: str) -> None:
         await call.linearizable()
     for sweep in store_of(node).sweeps.of(name):
         if isinstance(sweep.next_step, Delete) and not sweep.has_scope:
-            while sweep.id in store_of(node).sweeps.running:
-                await propose(node, ContinueSweep(sweep.id))
+            await _wait_earlier(call, sweep)
+
+
+async def _wait_redrives(call: Call, name: str) -> None:
+    """Waits for the redrives of a queue. A purge would treat the messages that they have not reached as dead."""
+    # Another node may just have acknowledged a redrive.
+    store = (await call.linearizable()).store
+    for sweep in store.sweeps.of(name):
+        # A retry only joins its first attempt, which has already waited.
+        if isinstance(sweep.next_step, Redrive) and not call.has_known_key():
+            await _wait_earlier(call, sweep)
+
+
+async def _wait_earlier(call: Call, sweep: SweepRecord) -> None:
+    """Runs the sweep of another request to its end. Fails at the deadline of `call`, which has had no effect yet."""
+    while sweep.id in store_of(call.node()).sweeps.running:
+        await call.replicate_without_key(ContinueSweep(sweep.id))
 
 
 async def _wait_end(node: RaftNode, result: dict[str, Any], counted: str) -> dict[str, Any]:

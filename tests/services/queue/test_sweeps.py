@@ -130,6 +130,40 @@ async def test_background_redrive_shows_its_progress_and_its_limit(served):
     assert ended["sweeps"] == [{**row, "state": "completed", "done": 5, "limit": "max_messages"}]
 
 
+@pytest.mark.parametrize("background", [False, True])
+@pytest.mark.parametrize(("purged", "left"), [("dead", 9), ("ready", 0)])
+async def test_purge_acts_after_an_earlier_redrive(served, purged, left, background):
+    await nine_dead(served)
+    await served.ok("redrive", {"queue": "q", "background": True})
+
+    await served.ok("purge", {"queue": "q", "state": purged, "background": background})
+    for sweep_id in (1, 2) * 5:
+        served.node.log.apply(ContinueSweep(sweep_id))
+
+    _, stats = await served.get("stats", queue="q")
+    assert (stats["ready"], stats["dead"]) == (left, 0)
+
+
+async def test_purge_finds_a_redrive_that_its_node_has_not_applied_yet(served, monkeypatch):
+    await nine_dead(served)
+
+    async def catch_up(*_: Any) -> None:
+        served.node.log.apply(StartSweep("redrive", ("q",)))
+
+    monkeypatch.setattr(served.node, "read_index", catch_up)
+
+    assert (await served.ok("purge", {"queue": "q", "state": "dead"}))["purged"] == 0
+
+
+async def test_retried_purge_does_not_wait_for_a_later_redrive(served):
+    await served.ok("purge", {"queue": "q"}, **KEY)
+    await nine_dead(served)
+    await served.ok("redrive", {"queue": "q", "background": True})
+
+    assert (await served.ok("purge", {"queue": "q"}, **KEY))["replayed"]
+    assert (await served.get("sweeps", queue="q"))[1]["sweeps"][0]["state"] == "running"
+
+
 async def test_delete_names_the_schedules_of_its_queue(served, monkeypatch):
     monkeypatch.setattr(operations, "SCHEDULES_PER_SLICE", 2)
     for name, queue in (("a", "q"), ("b", "other"), ("c", "q")):
