@@ -11,6 +11,7 @@ from .state import Queue
 
 def abandon(store: QueueContents, queue: Queue) -> None:
     """Deletes a queue that still has messages. The caller must record the sweep that frees them."""
+    _count(store, queue.name, len(queue))
     store.dead_bytes -= queue.dead_bytes
     store.by_source = {pair: count for pair, count in store.by_source.items() if pair[1] != queue.name}
     store.garbage += queue.take_parts()
@@ -26,6 +27,7 @@ def drop(store: QueueContents, message_id: int, leftover: Message) -> None:
         store.consumers.remove_message(leftover.consumer)
     store.messages.remove(message_id)
     store.bytes -= leftover.counted_bytes
+    _count(store, leftover.queue, -1)
 
 
 def restore(store: QueueContents, message_id: int, leftover: Message) -> None:
@@ -37,3 +39,9 @@ def restore(store: QueueContents, message_id: int, leftover: Message) -> None:
         store.consumers.add_message(leftover.consumer)
     store.messages.put(message_id, leftover)
     store.bytes += leftover.counted_bytes
+    _count(store, leftover.queue, 1)
+
+
+def _count(store: QueueContents, name: str, change: int) -> None:
+    if count := store.sweeps.leftovers.pop(name, 0) + change:
+        store.sweeps.leftovers[name] = count

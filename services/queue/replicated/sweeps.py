@@ -123,8 +123,9 @@ def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
 
 def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
     """Runs a later step of a delete with a scope. It does not touch a new queue with the same name."""
-    states, serials = frozenset(ALL_STATES), range(command.before_id)
-    found, after_id, more = _scan(store, context, command.queue, states, serials, command.after_id, _most(context))
+    name, states, serials = command.queue, frozenset(ALL_STATES), range(command.before_id)
+    left = store.sweeps.leftovers.get(name, 0)
+    found, after_id, more = _scan(store, context, name, states, serials, command.after_id, _most(context), left)
     for message_id, message in found:
         leftovers.drop(store, message_id, message)
     return {"ok": True, "purged": len(found), "more": more, "before_id": command.before_id, "after_id": after_id}
@@ -170,11 +171,11 @@ def _drop(
 
 def _scan(
     store: QueueStore, context: ApplyContext, name: str, states: frozenset[int], serials: range, after_id: int,
-    count_max: int, left: int | None = None,
+    count_max: int, left: int,
 ) -> tuple[list[tuple[int, Message]], int, bool]:  # fmt: skip
     """Finds up to `count_max` messages to remove. Returns them, the last scanned id, and whether to scan further.
 
-    `left` is an upper bound for the number of such messages, if one is known.
+    `left` is an upper bound for the number of such messages.
     """
     found: list[tuple[int, Message]] = []
     scanned, more = 0, False

@@ -36,7 +36,7 @@ class SweepRecord(Struct, frozen=True):
 
 
 class Sweeps:
-    __slots__ = ("ended", "last_id", "running", "scopes")
+    __slots__ = ("ended", "last_id", "leftovers", "running", "scopes")
 
     def __init__(self) -> None:
         #: By id, in the order in which they started or ended.
@@ -45,6 +45,8 @@ class Sweeps:
         self.last_id = 0
         #: By queue name, for the running sweeps that have a scope.
         self.scopes: dict[str, SweepScope] = {}
+        #: Name of a deleted queue -> number of its leftovers. Derived from the messages.
+        self.leftovers: dict[str, int] = {}
 
     def get(self, sweep_id: int) -> SweepRecord | None:
         return self.running.get(sweep_id) or self.ended.get(sweep_id)

@@ -113,7 +113,7 @@ class Ledger:
     def _summary(self) -> tuple[Any, ...]:
         store = self.store
         derived = store.by_source, store.sweeps.scopes, [*store.dates], len(store.calendar), len(store.consumers)
-        return self.driver.state(), self.driver.machine.used(), derived
+        return self.driver.state(), self.driver.machine.used(), derived, dict(store.sweeps.leftovers)
 
     def _audit(self, answer: dict[str, Any]) -> None:
         self._begin_step(answer)

@@ -117,6 +117,20 @@ def test_sweeps_of_a_recreated_queue_count_only_its_own_messages(queue):
     assert ([each.done for each in store.sweeps.all()], len(store.messages)) == ([2, 3], 1)
 
 
+def test_delete_ends_with_its_last_leftover(queue, monkeypatch):
+    monkeypatch.setattr(sweeps, "SCANNED_PER_ENTRY_MAX", 2)
+    put(queue, "q", b"1", b"2", b"3")
+    put(queue, "other", *[b"kept"] * 9)
+    start(queue, DELETE)
+
+    for each in (queue.restored(), queue):
+        each(ContinueSweep(1))
+        each(ContinueSweep(1))
+
+        store = each.machine.store
+        assert (store.sweeps.running, store.sweeps.leftovers, len(store.messages)) == ({}, {}, 9)
+
+
 @pytest.mark.parametrize("step", [PURGE, DELETE])
 def test_older_messages_that_arrive_from_other_queues_are_spared(queue, step):
     put(queue, "q", b"1")
