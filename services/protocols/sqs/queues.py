@@ -110,6 +110,9 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     call.fingerprinted = Delete(name, force=True)
     # In older log versions, messages can arrive during the delete. Remove them too, or the queue would survive.
     command = Delete(name, force=True, before_id=_ABOVE_ALL_IDS)
+    node = call.node()
+    # A delete keeps the rules of the log version in which it starts, even if the version rises before its end.
+    version = machine_of(node).version
     result = await run_sweep(call, command)
     check(result)
     if not result["deleted"]:
@@ -118,8 +121,8 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     # repeat until it is gone. With the idempotency key, each repeat would only get the stored first result.
     # If `result` is marked "replayed", the client has retried a completed request, which must not delete again.
     call.key = None
-    node = call.node()
-    while "replayed" not in result and machine_of(node).version < SWEEP_SCOPE_SINCE and name in store_of(node).queues:
+    while "replayed" not in result and version < SWEEP_SCOPE_SINCE and name in store_of(node).queues:
+        version = machine_of(node).version
         result = await run_sweep(call, command)
         check(result)
 
