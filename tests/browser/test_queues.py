@@ -1,11 +1,12 @@
 """Tests the queue views of the web page: consumers, settings, message groups, schedules and dead letters."""
 
 import re
+from collections import Counter
 
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import SCREENS, accessibility_violations, give_role, press, reject
+from tests.browser.tools import SCREENS, accessibility_violations, edit_bodies, give_role, press, reject
 from tests.cluster.tools import ask, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -209,3 +210,42 @@ def test_administration_reports_its_effects(page, site):
     press(page, "Delete queue")
     expect(page.get_by_text("These schedules will recreate it: refill.")).to_be_visible()
     ask(queue, "/queue/unschedule", {"name": "refill"})
+
+
+@pytest.mark.parametrize("stays", [True, False])
+def test_delete_dialog_shows_the_progress_and_closes_only_its_own_queue(page, site, stays):
+    queue, name, is_held = site.port("queue1"), f"large-{stays}", True
+    for _ in range(2):
+        ask(queue, "/queue/enq_batch", {"queue": name, "messages": [{"payload": 1}] * 1_000})
+    seen = Counter()
+
+    def hold(body):
+        if body.get("exists") is False:
+            seen["gone"] += 1
+        for sweep in body.get("sweeps", ()):
+            sweep["state"] = "running" if is_held else sweep["state"]
+            seen[sweep["state"]] += 1
+
+    def wait_seen(what, count):
+        # Playwright passes frames to `hold` only while one of its calls runs.
+        wait_until(lambda: page.title() and seen[what] >= count, what=what)
+
+    edit_bodies(page, hold)
+    page.goto(f"/#/queues?queue={name}")
+    press(page, "Delete queue")
+    wait_seen("gone", 2)
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text(re.compile("settings and 2,?000 messages.*Deleting: ", re.DOTALL))
+    expect(page.get_by_text("This queue does not exist")).to_have_count(0)
+    if not stays:
+        dialog.get_by_role("button", name="Cancel").click()
+        page.get_by_role("link", name="jobs", exact=True).click()
+        expect(page.get_by_role("heading", name="jobs")).to_be_visible()
+
+    is_held = False
+    wait_seen("completed", 1)
+
+    expect(dialog).to_have_count(0)
+    if not stays:
+        page.get_by_role("link", name="Consumers").click()
+    expect(page).to_have_url(re.compile("#/queues$" if stays else "queue=jobs"))

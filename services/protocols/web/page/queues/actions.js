@@ -1,6 +1,6 @@
 // Actions on a whole queue: send a message, purge and delete.
 
-import { html, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { html, useEffect, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
 import { parseWritten } from "../connection/json.js";
 import { AskFirst, Problem } from "../shared/components.js";
 import { plural } from "../shared/format.js";
@@ -8,8 +8,11 @@ import { Name, visible } from "../shared/names.js";
 import { change } from "../shared/route.js";
 import { Sweeps, sweep } from "./sweeps.js";
 
-/** `is` is the response of `/queue/stats`. `tell` is called with a message about the completed action. */
-export function Actions({ site, queue, is, tell }) {
+/**
+ * `is` is the response of `/queue/stats`. `tell` is called with a message about the completed action. `pin(is)` stops
+ * the updates of `is` until `pin(null)`.
+ */
+export function Actions({ site, queue, is, tell, pin }) {
   const [payload, setPayload] = useState('"test"');
   const [problem, setProblem] = useState(null);
   const name = html`<strong><${Name} of=${queue} /></strong>`;
@@ -21,12 +24,25 @@ export function Actions({ site, queue, is, tell }) {
     await site.ask("queue.config", { queue, paused });
     tell(null);
   };
+  /** True while the dialog of a started delete is open. */
+  const isWatching = useRef(false);
+  const stopWatching = () => {
+    isWatching.current = false;
+    pin(null);
+  };
+  useEffect(() => stopWatching, []);
   const remove = async () => {
+    // The queue stops existing in the first step, but its dialog has to show the progress until the last.
+    isWatching.current = true;
+    pin(is);
     // Use `force` only if the confirmation dialog warned about in-flight messages.
     const answer = await sweep(site, "queue.delete", { queue, force: is.in_flight > 0 });
-    if (!answer.ok) throw new Error("Messages are now in flight. Nothing was deleted.");
+    if (!answer.ok) {
+      stopWatching();
+      throw new Error("Messages are now in flight. Nothing was deleted.");
+    }
     if (answer.schedules) tell(`The queue is deleted. These schedules will recreate it: ${visible(answer.schedules.join(", "))}.`);
-    else change({ queue: "", state: "", text: "", from: "" });
+    else if (isWatching.current) change({ queue: "", state: "", text: "", from: "" });
   };
   const held = is.ready + is.delayed + is.dead + is.in_flight;
   return html`
@@ -40,7 +56,7 @@ export function Actions({ site, queue, is, tell }) {
         : html`<${AskFirst} name="Pause queue" onYes=${() => pause(true)}>
           <p>${name} delivers nothing until it is resumed. Consumers can finish their current messages. New
             messages are accepted.</p><//>`}` : null}
-    ${is.exists && site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove}>
+    ${is.exists && site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove} onClose=${stopWatching}>
       <p>${name} is deleted permanently, with its settings and ${plural(held, "message")}.
         ${is.in_flight ? ` In flight: ${is.in_flight}. Their consumers are not notified and keep working.` : ""}</p>
       <${Sweeps} site=${site} queue=${queue} /><//>` : null}

@@ -43,7 +43,8 @@ export function Messages({ site, asked }) {
   const peeked = useAnswer(site, !state || state in OTHERS ? null : "queue.peek", withoutEmpty({ queue, ...sought }));
   const [chosen, setChosen] = useState(new Set());
   const [told, setTold] = useState(null);
-  const is = stats.answer;
+  const [pinned, pin] = useState(null);
+  const is = pinned ?? stats.answer;
   const messages = peeked.answer?.messages ?? [];
   const shown = peeked.answer?.state ?? state;
   const hasFailures = is?.dead > 0 || messages.some(({ failed }) => failed);
@@ -67,7 +68,7 @@ export function Messages({ site, asked }) {
   const question = (number) => html`<p>${plural(number, "dead letter")} of <strong><${Name} of=${queue} /></strong>${
     " will be delivered again, as if for the first time."}</p><${Sweeps} site=${site} queue=${queue} />`;
   return html`<${Details} of=${queue} isWide=${hasFailures} says=${is ? html`<${Says} is=${is} />` : null}
-      tools=${is ? html`<${Actions} site=${site} queue=${queue} is=${is} tell=${tell} />` : null}
+      tools=${is ? html`<${Actions} site=${site} queue=${queue} is=${is} tell=${tell} pin=${pin} />` : null}
       onClose=${() => change({ queue: "", state: "", text: "", from: "" })}>
     <nav class="tabs" aria-label="Queue details">${Object.entries({ ...STATES, ...OTHERS }).map(([name, label]) => html`
       <a href=${to("queues", { ...asked, state: name, from: "" })} aria-current=${name === state ? "page" : null}>${label}
