@@ -4,6 +4,7 @@ import asyncio
 import json
 
 import pytest
+from aiohttp import ClientSession
 
 from mufakat_server.services.cache.replicated.tables.key_tags import key_tag
 from tests.simulation.test_one_writer import KEYS, post, roles, world
@@ -74,6 +75,29 @@ def test_a_change_of_a_key_invalidates_its_key_tag_for_the_commands_around_it(wo
         return commands, await way(client, commands), await existing(await connect(third))
 
     assert [world.run(run(commands)) for commands, _, _ in CASES] == CASES
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize(
+    ("commands", "is_stored"),
+    [
+        ([("DEL", "user"), ("SET", "user", 1)], False),
+        ([("DEL", "user"), ("RPUSH", "user", 1)], False),
+        ([("DEL", "other"), ("SET", "other", 1), ("SET", "user", 1)], True),
+    ],
+    ids=["SET", "RPUSH", "no deletion"],
+)
+def test_a_deletion_rejects_a_fill_even_if_the_key_is_written_again(world, way, commands, is_stored):
+    origin, tag = roles(world)[1], key_tag("user")
+
+    async def run():
+        async with ClientSession(world.url(origin.name), headers={"Idempotency-Key": tag}) as session:
+            response = await session.post("/cache/get", json={"key": "view", "lease_ttl": 10})
+            lease = (await response.json())["lease"]
+        await way(await connect(origin), commands)
+        return await post(world, origin, "/cache/put", key="view", val="old", tags=[tag], lease=lease)
+
+    assert world.run(run())["ok"] == is_stored
 
 
 def test_an_undone_change_invalidates_nothing(world):

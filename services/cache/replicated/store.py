@@ -291,6 +291,11 @@ class LineStore:
     def fill_lease(self, key: str) -> FillLease | None:
         return self._fill_leases.of(key, self._time_ms)
 
+    @property
+    def announced_tags(self) -> Mapping[str, int]:
+        """The key tags that running fills have announced."""
+        return self._fill_leases.announced
+
     def filling_keys(self) -> list[str]:
         """Returns the keys that have a fill lease. May include expired leases."""
         return [*self._fill_leases.by_key]

@@ -18,7 +18,7 @@ class Savepoints:
 
     __slots__ = (
         "_changes_count", "_messages_before", "_undo_log", "changes", "expired_fields", "invalidations", "key_events",
-        "messages", "on_fields_expired", "peek",
+        "messages", "on_fields_expired", "peek", "recreated",
     )  # fmt: skip
 
     # These three attributes exist only if `key_events` is set.
@@ -34,6 +34,8 @@ class Savepoints:
         self.changes: dict[str, StagedChange] = {}
         #: Created when a command first meets a value with tags.
         self.invalidations: Invalidations | None = None
+        #: The keys that the current command has written after a staged removal. An undo does not shorten this.
+        self.recreated: dict[str, None] = {}
         self.messages: list[Message] = []
         #: The keyspace notifications that are on (`SetKeyEvents.flags`).
         self.key_events = ""
@@ -107,6 +109,9 @@ class Savepoints:
                 log[-1] = newer
 
     def _record(self, name: str, change: StagedChange) -> None:
-        self._undo_log[-1].setdefault(name, self.changes.get(name))
+        before = self.changes.get(name)
+        self._undo_log[-1].setdefault(name, before)
+        if before is not None and before.value is None and change.value is not None:
+            self.recreated[name] = None
         self._changes_count += 1
         self.changes[name] = change

@@ -17,6 +17,7 @@ from ..resp.replies import NO_ARRAY, RedisError, encode, encode_in_pieces, encod
 from ..staging.call import RedisCall
 from ..staging.changes import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChanges
 from ..staging.long_runs import Abandoned, NeedsLongRun
+from ..staging.recreated_keys import end_dependent_fills
 from ..staging.types import NotUpgraded, RowNotRead, TooMuchWork
 from ..table import COMMANDS, Arguments, Command, find
 from .lock_grants import EXAMINED_MAX, LOCK_COMMANDS, STATUSES, LockCommand, grants_of, is_unconditional
@@ -106,6 +107,8 @@ class Batch:
             staged.call, staged.database = call, request.database
             try:
                 outcomes = self._run(job, position)
+                if staged.recreated:
+                    end_dependent_fills(staged)
                 if is_blocked is not None and is_blocked(staged):
                     obstacle = Verdict.BLOCKED
             except NeedsLongRun:
