@@ -48,6 +48,7 @@ MEETINGS: tuple[str, ...] = (
     *(f"mixed: late job by {how}" for how in POPS),
     *(f"mixed: expired lock not {what}" for what in ("granted", "granted in a transaction", "extended")),
     "mixed: fill stored",
+    "mixed: key tag write of a fill",
     "mixed: key tag write of a value",
     "mixed: late job at a healthy node",
     "mixed: policy changed",

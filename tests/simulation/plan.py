@@ -224,7 +224,7 @@ class Plan(SimpleNamespace):
     def _mix_features(self) -> None:
         """Replaces the clients, and makes the run short."""
         random = Random(f"plan {self.seed}, mix")
-        self.mix = draw_mix(random)
+        self.mix = draw_mix(self.seed, random)
         self.client_count = self.collection_clients = self.transaction_clients = 0
         self.node_count = random.choice((1, 3, 3, 3, 3, 3, 3, 5))
         self.duration_s, self.silence_s, self.think_s = 3.0, 0.0, random.choice((0.04, 0.08))

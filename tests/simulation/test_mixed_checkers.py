@@ -22,11 +22,11 @@ ALL = {(DELETE, "view"), (WRITE, "view"), (TAG, "tag"), (DELETE, "user"), (WRITE
 OTHERS = {(DELETE, "moved"), (DELETE, "other"), (TAG, "other")}
 
 
-def invalidations_of(stored: dict[str, int], *, leased_us=100, key="view", read_us=30):
+def invalidations_of(stored: dict[str, int], *, leased_us=100, key="view", read_us=30, is_guarded=False):
     """Returns the invalidations from 10 to 20 us after which a read of the value is reported."""
     found = set()
     for kind, name in ALL | OTHERS:
-        value = Value("view", ("tag", key_tag("user")), leased_us)
+        value = Value("view", ("tag", key_tag("user")), leased_us, is_guarded=is_guarded)
         record = ValueRecord({"old": value}, [Invalidation(kind, name, 10, 20)], [Read(key, "old", read_us)])
         for each, at_us in stored.items():
             record.on_stored(each, "old", at_us)
@@ -44,8 +44,9 @@ def test_a_concurrent_write_or_read_is_not_reported():
     assert invalidations_of({"view": 5}, read_us=15) == set()
 
 
-def test_a_running_fill_may_survive_only_a_write_of_its_key_tag():
+def test_a_running_fill_may_survive_only_an_unannounced_write_of_its_key_tag():
     assert invalidations_of({"view": 25}, leased_us=5) == ALL - {(WRITE, "user")}
+    assert invalidations_of({"view": 25}, leased_us=5, is_guarded=True) == ALL
 
 
 def test_a_renamed_value_keeps_its_tags():

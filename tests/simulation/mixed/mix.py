@@ -26,9 +26,12 @@ class Mix:
     raised_after: float
     #: True if the only faults are a few `CONFINED` ones, so that most nodes stay healthy.
     is_calm: bool
+    #: True if fills ask to be rejected after a write of their key tag's key, and not only after its deletion.
+    announces_writes: bool
 
 
-def draw_mix(random: Random) -> Mix:
+def draw_mix(seed: int, random: Random) -> Mix:
     policy, limit = random.choice(tuple(POLICIES)), random.choice(LIMITS)
     is_changing, is_calm = random.random() < 0.4, random.random() < 0.35
-    return Mix(policy, limit, is_changing, random.choice(VERSIONS), random.uniform(0.0, 0.6), is_calm)
+    version, raised_after = random.choice(VERSIONS), random.uniform(0.0, 0.6)
+    return Mix(policy, limit, is_changing, version, raised_after, is_calm, announces_writes=seed % 4 == 2)

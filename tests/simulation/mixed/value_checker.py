@@ -22,6 +22,8 @@ class Value:
     #: When the client received its fill lease. That read has announced the value's key tag.
     leased_us: float = inf
     is_rejected: bool = False
+    #: True if that read has also announced writes, and the log version supported that.
+    is_guarded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +67,7 @@ class ValueRecord:
         if kind == FLUSH or name == key:
             # A flush is not atomic, so a concurrent `RENAME` can save a value.
             return kind if was_here or (was_leased and key == value.key) else ""
-        # A write may come from the computation of the value, so only a deletion ends a fill.
-        is_old = was_stored or (was_leased and kind == DELETE)
+        is_old = was_stored or (was_leased and (kind == DELETE or value.is_guarded))
         return f"key tag {kind}" if value.tags and is_old and key_tag(name) in value.tags else ""
 
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from mufakat_server.services.cache.replicated.tables.key_tags import key_tag
+from mufakat_server.services.cache.replicated.tables.key_tags import ANNOUNCED_WRITES_SINCE, WRITES, key_tag
 from tests.services.protocols.redis.tools import Refused
 from tests.simulation.client import NotDone, Unknown
 from tests.simulation.mixed.client import Command, MixedClient, is_expired_error, transaction
@@ -66,20 +66,23 @@ class ValueUser(MixedClient):
     # Actions
 
     async def _put(self) -> None:
-        await self._put_view(self.random.choice(VIEWS), self._any_tags())
+        await self._put_view(Value(self.random.choice(VIEWS), self._any_tags()))
 
     async def _fill(self) -> None:
         """Computes a missing value under a fill lease. Sometimes something is invalidated meanwhile."""
         key, tags, asked_us = self.random.choice(VIEWS), self._any_tags(), self.now_us
-        told = await self.ask("/cache/get", {"key": key, "lease_ttl": LEASE_S}, key=self.new_key() + tags[-1])
+        announces_writes = self.workload.mix.announces_writes
+        is_guarded = announces_writes and self.workload.replicas.version >= ANNOUNCED_WRITES_SINCE
+        claim = self.new_key() + WRITES * announces_writes + tags[-1]
+        told = await self.ask("/cache/get", {"key": key, "lease_ttl": LEASE_S}, key=claim)
         self._on_read(key, asked_us, told)
         if "lease" not in told:
             return
-        leased_us = self.now_us
+        value = Value(key, tags, self.now_us, is_guarded=is_guarded)
         await asyncio.sleep(self.random.random() * COMPUTE_S)
         if self.random.random() < 0.4:
             await self.random.choice((self._invalidate, self._change, self._flush))()
-        is_stored = await self._put_view(key, tags, (told["lease"], leased_us))
+        is_stored = await self._put_view(value, told["lease"])
         self.world.count(f"mixed: fill {'stored' if is_stored else 'rejected'}")
         await self._read(key)
 
@@ -163,13 +166,13 @@ class ValueUser(MixedClient):
 
     # Requests
 
-    async def _put_view(self, key: str, tags: tuple[str, ...], lease: tuple[int, int] | None = None) -> bool:
-        """`lease` has the token and the time of its arrival. Returns True if the value was stored."""
-        text, asked_us = self.new_value(), self.now_us
-        value = self._record.values[text] = Value(key, tags)
-        body: dict[str, Any] = {"key": key, "val": text, "tags": tags, "ttl": self.random.choice(TTLS_S)}
+    async def _put_view(self, value: Value, lease: int | None = None) -> bool:
+        """Returns True if the value was stored."""
+        key, text, asked_us = value.key, self.new_value(), self.now_us
+        self._record.values[text] = value
+        body: dict[str, Any] = {"key": key, "val": text, "tags": value.tags, "ttl": self.random.choice(TTLS_S)}
         if lease is not None:
-            body["lease"], value.leased_us = lease
+            body["lease"] = lease
         try:
             value.is_rejected = not (await self.ask("/cache/put", body))["ok"]
         except NotDone:
