@@ -240,10 +240,6 @@ class RaftNode(Driver):
         """Returns how long other nodes may still serve a cached value after this node has applied its deletion."""
         return leases.removal_unknown_ms(self.core)
 
-    def unpaused_ms(self) -> int:
-        """Returns the time of the last turn without all pauses. Use it to wait for another node's lease."""
-        return self.core.now_ms - self.core.leases.paused_ms
-
     def applied_time_ms(self) -> int:
         return self.applier.applied_time_ms
 
