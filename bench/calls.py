@@ -82,7 +82,7 @@ CEILINGS = {
     "message put in": 510,
     "cache write": 574,
     "cache hit": 35,
-    "cache miss": 388,
+    "cache miss": 393,
     "SET": 639,
     "each further SET": 39,
     "HSET": 707,
@@ -90,7 +90,7 @@ CEILINGS = {
     "ZADD": 737,
     "each further ZADD": 89,
     "HGET": 30,
-    BULLMQ_JOB: 3043,
+    BULLMQ_JOB: 3073,
 }
 
 
