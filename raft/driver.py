@@ -123,11 +123,11 @@ class Driver(ABC):
         """Returns False if this node knows that it cannot reach a majority of the voters."""
         return not isinstance(self.why_no_leader(), NoQuorum)
 
-    # The steps of a turn
-
     def unpaused_ms(self) -> int:
         """Returns the time of the last turn without all pauses. Use it to wait for another node's lease."""
         return self.core.now_ms - self.core.leases.paused_ms
+
+    # The steps of a turn
 
     def turn(self, now_ms: int, messages: Sequence[PeerMessage], lost_peers: Sequence[NodeId]) -> None:
         """Runs one turn. Hot path: most turns have little to do, so most steps are guarded by a cheap check."""
