@@ -10,6 +10,8 @@ from itertools import chain, count, repeat
 import pytest
 
 from mufakat_server.services.protocols.redis.scripts.lua import Interpreter
+from mufakat_server.services.protocols.redis.staging.long_runs import NeedsLongRun
+from mufakat_server.services.protocols.redis.table import COMMANDS, NO_KEYS, Command
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
@@ -18,6 +20,7 @@ from tests.simulation.test_redis_nodes import connect
 
 __all__ = ["world"]
 
+SETTINGS = {"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}
 STALLED = "ERR the command had no effect: it stalled a cache node 2 times"
 #: `KEYS` makes it a long run.
 SCRIPT = "EVAL", "redis.call('keys', 'none') return redis.call('incr', 'n')", 0
@@ -59,13 +62,35 @@ def test_a_command_gets_an_error_after_its_second_stall(world, monkeypatch, plac
 
 def test_a_single_node_does_not_repeat_a_stalling_command_for_ever(monkeypatch):
     """The node keeps its term. It takes the stall for an outage, which discards the large commit."""
-    with mufakat_world(seed=5, nodes=1, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
+    with mufakat_world(seed=5, nodes=1, groups=("cache",), settings=SETTINGS) as world:
         world.sleep(3)
         stalled = stall(world, monkeypatch)
 
         error, value = world.run(run_script(world.nodes["n1"]))
 
     assert (error[: len(STALLED)], value, len(stalled)) == (STALLED, None, 2)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_an_attempt_that_a_stall_has_ended_does_not_stall_the_node_again(monkeypatch, nodes):
+    stalls = []
+
+    def block(staged, arguments):
+        if staged.long_run is None:
+            raise NeedsLongRun
+        stalls.append(node := world.nodes[staged.context.node_id])
+        world.loop.after(0, node.freeze)
+        world.loop.after(3_000_000, node.thaw)
+        staged.long_run.pause()
+
+    async def run():
+        return await (await connect(world.nodes["n1"]))("EVAL", "for _ = 1, 5 do redis.call('block') end", 0)
+
+    monkeypatch.setitem(COMMANDS, b"BLOCK", Command("block", 1, "client", NO_KEYS, block))
+    with mufakat_world(seed=5, nodes=nodes, groups=("cache",), settings=SETTINGS) as world:
+        world.sleep(3)
+
+        assert (world.run(run())[: len(STALLED)], len(stalls)) == (STALLED, 2)
 
 
 @pytest.mark.parametrize(("times", "value"), [(1, b"1"), (100, None)])

@@ -38,7 +38,7 @@ SETTLED_PER_ENTRY_MAX = 500
 PUBLISHED_BYTES_MAX = 1 << 20
 
 RESERVED = {"ok": False, "reason": "overloaded", "detail": "A long command is using this key; try again."}
-_NOT_OPEN = {"ok": False, "reason": "overloaded", "detail": "The large commit was discarded."}
+DISCARDED = {"ok": False, "reason": "overloaded", "detail": "The large commit was discarded."}
 
 
 class LargeCommitStore(ConditionalWriteStore):
@@ -85,7 +85,7 @@ class LargeCommitStore(ConditionalWriteStore):
     def _stage_part(self, context: ApplyContext, command: StagePart) -> dict[str, Any]:
         large = self.large
         if large is None or large.progress.is_decided:
-            return self._failed(context, dict(_NOT_OPEN))
+            return self._failed(context, dict(DISCARDED))
         progress = large.progress
         find = partial(self.line_at, time_ms=progress.time_ms)
         context.spend(len(command.versions) + len(command.changes))
@@ -122,7 +122,7 @@ class LargeCommitStore(ConditionalWriteStore):
         large = self.large
         self._discard_undecided()
         if large is None or large.progress.is_decided or large.progress.parts != command.parts:
-            return self._failed(context, dict(_NOT_OPEN))
+            return self._failed(context, dict(DISCARDED))
         progress = large.progress
         refusal = self._growth_refusal(progress.growth, command.purpose)
         if refusal is not None:

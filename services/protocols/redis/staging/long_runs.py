@@ -8,7 +8,7 @@ and Raft run during the pauses. That is safe, because values are immutable and t
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import copy_context
 from typing import Any, TypeVar, cast
 
@@ -30,7 +30,7 @@ class Abandoned(Exception):
 class LongRun:
     """One attempt to run a command with pauses. Each slice runs in a context from `around_slice`."""
 
-    def __init__(self, around_slice: Callable[[], AbstractContextManager[None]] = nullcontext) -> None:
+    def __init__(self, around_slice: Callable[[], AbstractAsyncContextManager[None]] = nullcontext) -> None:
         self._around_slice = around_slice
         self._caller = getcurrent()
         self._is_abandoned = False
@@ -70,7 +70,7 @@ class LongRun:
         runner.gr_context = copy_context()
         try:
             while True:
-                with self._around_slice():
+                async with self._around_slice():
                     result = self._resume(runner)
                 if runner.dead:
                     return cast(Result, result)

@@ -5,10 +5,9 @@ key at its first use, so it never has to run again because of another client. Co
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from enum import Enum, auto
-from functools import partial
 from typing import Any
 
 from mufakat_server.common.system.runtime import settle
@@ -17,6 +16,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import BeginLarge, DecideLarge, StagePart
+from mufakat_server.services.cache.replicated.large_commits import DISCARDED
 from mufakat_server.services.cache.replicated.uploads import in_pieces
 
 from ..resp.glob_patterns import check_pattern
@@ -25,6 +25,7 @@ from ..staging.long_runs import Abandoned, LongRun
 from ..staging.types import Listing
 from ..views import Views
 from .batch import Batch, Job
+from .late_replies import catch_up
 from .log_commands import parts_of, refusal_of
 from .reservations import LISTINGS_MAX, Reservations
 from .stalls import StallRecords
@@ -55,9 +56,9 @@ class LongWrite:
         self.last_index = 0
         #: The result of the entry that has failed, or that would fail.
         self.failure: dict[str, Any] | None = None
-        timing = partial(context.parts[StallRecords].timing, origin.boot, job)
-        # The later phases run none of the client's code, and their steps are bounded.
-        self._run = LongRun(lambda: timing() if self.phase is Phase.RUNNING else nullcontext())
+        self._run = LongRun(self._slice)
+        #: True if the last slice has stalled this node.
+        self._is_in_doubt = False
         self._turn: asyncio.Future[None] | None = None
 
     def start(self, interpreter: Interpreter, on_bug: Callable[[Exception], None]) -> None:
@@ -79,6 +80,29 @@ class LongWrite:
     def on_turn(self) -> None:
         if self._turn is not None:
             settle(self._turn, None)
+
+    @asynccontextmanager
+    async def _slice(self) -> AsyncIterator[None]:
+        """Times a slice until the event loop continues. After a stall, first ends a write that is already lost,
+        because its next slice could stall the node again."""
+        node, environment = self._node, self._context.environment
+        if self._is_in_doubt and self.phase is Phase.RUNNING and self.last_index <= node.applier.applied_index:
+            self._is_in_doubt = False
+            await catch_up(node)
+            if not node.leads or node.core.state.term != self._term or node.machine.inner.large is None:
+                self.failure = DISCARDED
+                self._run.abandon()
+                node.wake()
+        # The later phases run none of the client's code, and their steps are bounded.
+        is_running, began_ms, began_cpu_s = self.phase is Phase.RUNNING, environment.clock_ms(), environment.cpu_s()
+        yield
+        if is_running and self._context.parts[StallRecords].has_worked(began_cpu_s):
+            asyncio.get_running_loop().call_soon(self._after_slice, began_ms)
+
+    def _after_slice(self, began_ms: int) -> None:
+        records, blocked_ms = self._context.parts[StallRecords], self._context.environment.clock_ms() - began_ms
+        self._is_in_doubt = records.is_stall(blocked_ms)
+        records.on_blocked(self.origin.boot, self.job, 0, blocked_ms)
 
     def _write(self, interpreter: Interpreter) -> None:
         self._append(encode_command(BeginLarge(self.origin.node)))

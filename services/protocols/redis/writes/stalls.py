@@ -9,8 +9,6 @@ passed on. Elections with another cause count nothing.
 """
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import pack_known, unpacker
@@ -57,9 +55,13 @@ class StallRecords:
         # A simulated node has no processor time, so its clock alone decides.
         return not cpu_s or cpu_s - since_cpu_s >= STALL_CPU_S_MIN
 
+    def is_stall(self, blocked_ms: int) -> bool:
+        """Returns True if a block of this length endangers a leader's term."""
+        return 2 * blocked_ms >= self._context.settings.election_timeout_min_ms
+
     def on_blocked(self, boot: str, job: Job, position: int, blocked_ms: int) -> None:
-        """Counts the job's attempt if the command has blocked this node long enough to endanger its term."""
-        if job.has_stalled or 2 * blocked_ms < self._context.settings.election_timeout_min_ms:
+        """Counts the job's attempt, at most once, if the command has stalled this node."""
+        if job.has_stalled or not self.is_stall(blocked_ms):
             return
         request, job.has_stalled = job.request, True
         stalls = request.stalls = self._kept[boot, request.number] = request.stalls or {}
@@ -68,18 +70,8 @@ class StallRecords:
             del self._kept[next(iter(self._kept))]
         log.warning("a Redis command has stalled this node", "", blocked_ms=blocked_ms, client=request.address)
 
-    @contextmanager
-    def timing(self, boot: str, job: Job) -> Iterator[None]:
-        """Times one slice of the job's long run, until the event loop continues."""
-        environment = self._context.environment
-        began_ms, began_cpu_s = environment.clock_ms(), environment.cpu_s()
-        yield
-        if self.has_worked(began_cpu_s):
-            loop = asyncio.get_running_loop()
-            loop.call_soon(lambda: self.on_blocked(boot, job, 0, environment.clock_ms() - began_ms))
-
     def _on_question(self, peer: str, body: bytes) -> None:
-        # The question may have arrived during a stall that `timing` is about to count.
+        # The question may have arrived during a stall that the long write is about to count.
         asyncio.get_running_loop().call_soon(self._report, peer, *_unpack(body))
 
     def _report(self, peer: str, boot: str, term: int, known: Known) -> None:
