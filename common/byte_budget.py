@@ -2,6 +2,8 @@
 
 import asyncio
 
+from .shielding import shield
+
 
 class ByteBudget:
     """A semaphore that counts bytes and serves its waiters in order.
@@ -30,7 +32,7 @@ class ByteBudget:
         admitted = asyncio.get_running_loop().create_future()
         self._waiters[admitted] = size
         try:
-            await asyncio.shield(admitted)
+            await shield(admitted)
         except asyncio.CancelledError:
             self._waiters.pop(admitted, None)
             self.release(size if admitted.done() else 0)

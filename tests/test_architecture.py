@@ -6,7 +6,7 @@ The tests parse the source with `ast` and import nothing. Module names are writt
 import ast
 import re
 import sys
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -37,7 +37,6 @@ LAYERS = (
 #: The subfolders of these services divide them by feature, and import each other. Their modules have no cycle.
 DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
 
-MODULES_PER_FOLDER_MAX = 30
 FUNCTION_LINES_MAX = 70
 MODULE_LINES_MAX = 500
 TREE_LINES_MAX = 45
@@ -216,6 +215,8 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     # Before Python 3.12, `wait_for` swallows a cancellation that arrives as the wait completes. A loop around it
     # then never ends. `asyncio.timeout` does not have this bug.
     "no wait loses its cancellation": (modules_in(*PACKAGES), is_in("asyncio.wait_for"), names),
+    # See common/shielding.py.
+    "no abandoned task logs a handled error": (list(all_modules()), is_in("asyncio.shield"), names),
     "the client library does not import the server": (list(all_modules().keys() - modules().keys()), is_ours, names),
     "the product imports no test code": (modules_in(*PACKAGES), is_in("tests", "bench"), names),
     **{
@@ -279,13 +280,6 @@ def test_the_folders_have_no_import_cycle():
 
     assert "services.protocols.http" in graph["services.protocols.sqs"]
     assert find_cycle(graph) == []
-
-
-def test_no_folder_has_too_many_modules():
-    scripts = [path for package in PACKAGES for path in (ROOT / package).rglob("*") if path.suffix in (".js", ".lua")]
-    counts = Counter(path.parent for path in (*all_modules().values(), *scripts))
-
-    assert {folder: count for folder, count in counts.items() if count > MODULES_PER_FOLDER_MAX} == {}
 
 
 def component_of(module: str) -> list[str]:

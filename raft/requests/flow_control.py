@@ -27,6 +27,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
+from mufakat_server.common.shielding import shield
 
 from ..errors import NoLeader, NoQuorum, NotDone, Overloaded
 from .deadlines import Extension, step_timeout
@@ -144,7 +145,7 @@ class LargeCommands(WaitList):
             await self._wait_for_capacity(size, extension)
             task = self._begin(size, propose)
         # Shield the task. The command stays in the log if the caller is cancelled, so its bytes must stay counted.
-        return await asyncio.shield(task)
+        return await shield(task)
 
     def _begin(self, size: int, propose: Propose[Result]) -> asyncio.Task[Result]:
         task = asyncio.create_task(propose(), name="large command")

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.shielding import shield
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Reserved
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.context import NodeContext
@@ -52,7 +53,7 @@ async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
             if may_batch:
                 item = (command.key, command.value, command.ttl_ms, None)
                 answer = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
-                return await asyncio.shield(answer)
+                return await shield(answer)
             write_batcher.close()
             return _on_result(context, command, await call.replicate(command))
         except Reserved:
@@ -99,7 +100,7 @@ class WriteBatcher:
     def write(self, item: PutItem, deadline_ms: int = 0) -> "asyncio.Future[dict[str, Any]]":
         """Adds a write to the open batch, and returns a future with the result or an error of `Call.replicate`.
 
-        All writers of the batch share the future, so await it through `asyncio.shield`.
+        All writers of the batch share the future, so await it through `shield`.
         """
         entry = self._open
         if entry is None or not entry.fits(item, deadline_ms):

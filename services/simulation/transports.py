@@ -14,6 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from mufakat_server.common.shielding import shield
 from mufakat_server.common.system.runtime import settle
 
 from .loop import Process
@@ -133,7 +134,7 @@ class Server(asyncio.AbstractServer):
             self._closed.set_result(None)
 
     async def wait_closed(self) -> None:
-        await asyncio.shield(self._closed)
+        await shield(self._closed)
 
     def is_serving(self) -> bool:
         return not self._closed.done()

@@ -174,7 +174,8 @@ class Cluster:
         self._begin()
         starting = asyncio.create_task(asyncio.to_thread(self._start_all))
         try:
-            await asyncio.shield(starting)
+            await asyncio.wait([starting])
+            starting.result()
         except BaseException:
             self._is_given_up = True
             try:

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
+from mufakat_server.common.shielding import shield
 from mufakat_server.services.base.api.audit import AuditEntry, result_of
 from mufakat_server.services.base.api.call import Call
 
@@ -109,7 +110,7 @@ async def configure_audited(
     if not result["ok"] or "replayed" in result:
         return result
     # A client must not avoid the audit log by disconnecting during the count.
-    removals = await asyncio.shield(call.context.background.start("audit settings", _audit(entry, reduction)))
+    removals = await shield(call.context.background.start("audit settings", _audit(entry, reduction)))
     return {**result, "removes": asdict(removals)} if removals else result
 
 

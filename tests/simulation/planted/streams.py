@@ -20,7 +20,7 @@ BUGS = (
     Bug(
         "end_of_a_stream_ends_with_its_connection",
         f"{_STREAM}.run",
-        'await asyncio.shield(self.context.background.start("end a stream", self._end()))',
+        'await shield(self.context.background.start("end a stream", self._end()))',
         "await self._end()",
         group="queue",
         symptom="what a closed stream leaves behind is not taken back",

@@ -111,11 +111,13 @@ class HttpLink:
             self._ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}"
         )
         try:
-            return await asyncio.shield(asking)
+            # Unlike `asyncio.shield` in Python 3.14, this does not log a later failure of the task.
+            await asyncio.wait([asking])
         except asyncio.CancelledError:
             asyncio.get_running_loop().call_later(UNDO_WAIT_SECONDS, asking.cancel)
             asking.add_done_callback(partial(call_undo, undo))
             raise
+        return asking.result()
 
     async def _ask(
         self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, wait: float

@@ -11,6 +11,7 @@ from contextlib import closing
 
 from aiohttp import WSMsgType, web
 
+from mufakat_server.common.shielding import shield
 from mufakat_server.services.base.api.call import CREDIT_MAX
 from mufakat_server.services.base.api.errors import refused
 
@@ -89,7 +90,7 @@ class Outbox:
         while self._bytes > HIGH_WATER_BYTES:
             if self._drained is None or self._drained.done():
                 self._drained = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._drained)
+            await shield(self._drained)
 
     async def flush(self) -> None:
         """Waits until all responses are written or the connection fails."""

@@ -27,6 +27,7 @@ from mufakat_server.common.net.json_bodies import decode_body, has_hung_up
 from mufakat_server.common.net.keepalive import set_tcp_options
 from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.common.settings.tokens import Token
+from mufakat_server.common.shielding import shield
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
 from mufakat_server.raft.errors import NoLeader, NoQuorum
@@ -242,7 +243,7 @@ class Stream:
         finally:
             self._pinging.cancel()
             # Clean up in a separate task, because a lost connection can cancel this task even during the cleanup.
-            await asyncio.shield(self.context.background.start("end a stream", self._end()))
+            await shield(self.context.background.start("end a stream", self._end()))
 
     def _ping_later(self) -> None:
         self._pinging = asyncio.get_running_loop().call_later(PING_SECONDS, self._ping)
