@@ -4,16 +4,12 @@ import gc
 import os
 import signal
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
-from aiohttp import web
 from hypothesis import HealthCheck, settings
 
-from mufakat_server.common.net import middleware
-from mufakat_server.services.base.api.errors import ALWAYS
-from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.cluster.tools import WORKER_VARIABLE
+from tests.declared_errors import watch_errors
 
 # By default, hypothesis fails a test if one example takes 200 ms or if generating examples takes a second. A short
 # stall of the host can trigger both.
@@ -54,19 +50,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.fixture(autouse=True)
-def undeclared(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[str, str]]]:
+def undeclared(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[str, str, str]]]:
     """Fails a test in which an operation returns an error reason that it does not declare."""
-    found: list[tuple[str, str]] = []
-    answer = middleware._error_response
-
-    def look(request: web.Request, error: Exception, translate: Any) -> web.Response:
-        known = error if isinstance(error, middleware.ApiError) else translate(error)
-        resource = request.match_info.route.resource
-        operation = OPERATIONS.by_path.get((request.method, resource.canonical if resource is not None else ""))
-        if known is not None and operation is not None and known.reason not in (*ALWAYS, *operation.refuses):
-            found.append((operation.name, known.reason))
-        return answer(request, error, translate)
-
-    monkeypatch.setattr(middleware, "_error_response", look)
+    found = watch_errors(monkeypatch)
     yield found
-    assert found == []
+    assert found == [], "list these reasons in the `refuses=` of their operations"

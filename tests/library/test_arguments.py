@@ -110,8 +110,12 @@ async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, 
         await closing
 
 
-def test_key_template_supports_format_specs_and_conversions(nowhere):
-    mufakat.connect(nowhere).cache().cached(key="{number:03}-{short!r}-{{}}")(load)
+async def test_key_template_supports_format_specs_and_conversions(other):
+    cache = other.cache()
+
+    await cache.cached(key="formatted-{number:03}-{short!r}-{{}}")(load)(7, "a")
+
+    assert await cache.get("formatted-007-'a'-{}") == 7
 
 
 @pytest.mark.parametrize(
@@ -129,9 +133,16 @@ def test_invalid_address_is_rejected_immediately(address, error):
         mufakat.connect(address)
 
 
-def test_addresses_are_accepted_in_several_formats():
-    for address in ("a:8000/, http://[::1]:8000,", ("a:8000", "https://b"), "a"):
-        mufakat.connect(address)
+@pytest.mark.parametrize(
+    ("given", "used"),
+    [
+        ("a:8000/, http://[::1]:8000,", ["http://a:8000", "http://[::1]:8000"]),
+        (("a:8000", "https://b"), ["http://a:8000", "https://b"]),
+        ("a", ["http://a"]),
+    ],
+)
+def test_addresses_are_accepted_in_several_formats(given, used):
+    assert mufakat.connect(given)._addresses == used
 
 
 def test_invalid_ca_file_is_rejected_immediately(tmp_path, monkeypatch, nowhere):

@@ -326,8 +326,7 @@ class _Operation:
             count_declined(operation, context, done)
             status = 200
         except Exception as error:
-            refusal = error if isinstance(error, ApiError) else from_raft(error)
-            refusal = refusal or unexpected_error(error, self._path)
+            refusal = self._to_api_error(error)
             status, answer = refusal.status, _response_bytes(refusal.status, encode(refusal.body), refusal.headers)
         finally:
             self._count(status, perf_counter() - started)
@@ -339,6 +338,10 @@ class _Operation:
             await connection.send(_response_bytes(200, large))
             await large.send(connection.send, connection.transport)
             await connection.send(JSON_END)
+
+    def _to_api_error(self, error: Exception) -> ApiError:
+        known = error if isinstance(error, ApiError) else from_raft(error)
+        return known or unexpected_error(error, self._path)
 
     def _read(self, message: RawRequestMessage, body: bytes) -> Any:
         if self._empty_request is not None:

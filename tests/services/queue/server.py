@@ -11,6 +11,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.protocols.http.routes import FAST_PATH
 from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.operations import attach
 from mufakat_server.services.server.web_app import application
@@ -99,7 +100,7 @@ async def queues(over: Over = over_http, **settings: Any) -> AsyncIterator[Queue
     context = NodeContext(settings=known, metrics=metrics, boot="b", nodes={"queue": node})
     app = application(context, OPERATIONS)
     attach(context, node)
-    async with serving(app) as client:
+    async with serving(app, app[FAST_PATH]) as client:
         asking = over(client)
         yield Queues(asking, node, context)
         await asking.close()

@@ -38,6 +38,7 @@ from mufakat_server.services.protocols.http.routes import CONTEXT
 from mufakat_server.services.protocols.http.stream import stream
 from mufakat_server.services.protocols.http.stream.frames import EVENT_STATUS, ID_MAX, SOCKET_ID
 from mufakat_server.services.queue.local.waiting import WaitLists
+from tests.declared_errors import BY_STREAM
 from tests.helpers import eventually, serving
 from tests.services.operations.test_maintenance import node_app, ready
 from tests.services.protocols.http.stream import generators
@@ -48,8 +49,6 @@ CLIENTS = 8
 FRAMES_MAX = 20
 #: Timeout for one stream. Only a hanging stream should reach it.
 SECONDS_MAX = 30.0
-#: Additional error reasons that any stream request can get.
-BY_STREAM = ("no_such_route", "cancelled")
 #: Close codes that aiohttp uses for WebSocket protocol violations (RFC 6455, 7.4.1).
 NO_WEBSOCKET = (1002, 1007, 1009)
 #: Allowed growth in memory blocks per frame during the second half of a run. About 0.2 is normal, because the
