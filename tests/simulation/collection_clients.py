@@ -12,11 +12,13 @@ commands need long runs.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from mufakat_server.services.simulation.node import Node
 from tests.services.protocols.redis.tools import RedisClient as RedisWire
 from tests.services.protocols.redis.tools import Refused, said
 from tests.simulation.cache_history import CacheOperation
@@ -41,6 +43,8 @@ COUNTERS = {
 VALUES, BLOCKS_MS, SUBSCRIBED_S = (1, 1, 3, 8), (1, 100, 600), (0.5, 3.0, 15.0)
 #: After healing, a blocked client must be served within `WOKEN_S`, long before its timeout.
 WOKEN_S, TIMEOUT_S = 2.5, 5
+#: More log entries than lie between two snapshots in a plan that `compacts_soon`.
+MISSED = 25
 
 
 @dataclass(slots=True)
@@ -196,6 +200,50 @@ class CollectionProbe(CollectionClient):
             self.run.fail(f"blocked clients and subscribers got {told} after {late_s} s")
         self.world.count("redis: woken at every node")
         return True
+
+    async def subscriber_has_no_gap(self) -> bool:
+        """Makes a follower miss so many messages that it may need a snapshot. Its subscriber must get all of them,
+        or be disconnected."""
+        leader, key = self.world.leader("cache"), f"missed {self.new_key()}"
+        if leader is None or len(self.world.nodes) < 3:
+            return leader is not None
+        late = self.random.choice([node for node in self.world.nodes.values() if node is not leader])
+        heard, wires = list[int](), list[RedisWire]()
+        try:
+            wires += (await self._connect(late.name), await self._connect(leader.name))
+            subscriber, publisher = wires
+            self._check(await subscriber("SUBSCRIBE", key))
+            with self._apart(late):
+                # The leader keeps the entries of a follower that has replied within the longest election timeout.
+                await asyncio.sleep(2.2 * self.run.plan.timeout_ms / 1000)
+                for number in range(MISSED):
+                    self._check(await publisher("PUBLISH", key, number))
+            await asyncio.sleep(WOKEN_S)
+            self._check(await publisher("PUBLISH", key, MISSED))
+            with suppress(OSError, EOFError):
+                while MISSED not in heard:
+                    heard.append(int((await subscriber.heard())[-1]))
+        except (NotDone, Unknown, OSError, EOFError):
+            return False
+        finally:
+            for wire in wires:
+                wire.writer.close()
+        if heard != list(range(len(heard))):
+            self.run.fail(f"a subscriber at a node that was cut off got only the messages {heard}")
+        return True
+
+    @contextmanager
+    def _apart(self, node: Node) -> Iterator[None]:
+        """Cuts the node off from its peers. Their connections end, so that no entry arrives late."""
+        peers = self.world.hosts("nodes")
+        self.world.isolate(node.name)
+        try:
+            yield
+        finally:
+            self.world.mend()
+            for each in tuple(node.host.sockets):
+                if each.peer is not None and each.peer.host in peers:
+                    each.reset_by_network()
 
     async def read_the_rest(self) -> bool:
         """Records what is left in the list and the stream, and reads the counters."""

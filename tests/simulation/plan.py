@@ -212,6 +212,11 @@ class Plan(SimpleNamespace):
         """The minimum election timeout on a quiet host."""
         return int(self.settings["MUFAKAT_ELECTION_TIMEOUT_MIN_MS"])
 
+    @property
+    def compacts_soon(self) -> bool:
+        """Whether a follower needs a snapshot even after a short absence."""
+        return SMALL_SNAPSHOTS.items() <= self.settings.items() and not self.aims_snapshots
+
     def _keep_only_transactions(self) -> None:
         """Makes the run short, and makes late nodes frequent."""
         self.client_count, self.collection_clients, self.transaction_clients = 0, 0, 3

@@ -289,6 +289,9 @@ class Run:
         if self.plan.collection_clients:
             collections = CollectionProbe(self, "redis probe")
             self._until_told(collections, collections.all_are_woken, "every node wakes its Redis clients")
+            if self.plan.compacts_soon:
+                self._until_told(collections, collections.subscriber_has_no_gap, "a subscriber's node catches up")
+                self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
             self._until_told(collections, collections.read_the_rest, "the list and the stream are read")
         if self.plan.transaction_clients:
             reader = TransactionClient(self, "final reader")

@@ -45,8 +45,8 @@ BUGS = (
     ),
     Bug(
         "redis_subscriber_stays_after_a_snapshot",
-        "services.protocols.redis.pubsub.channels:Channels._disconnect_all",
-        "self._fail(session, why)",
+        "services.protocols.redis.pubsub.channels:Channels._on_missed",
+        "self._disconnect_all(why)",
         "pass",
         group="cache",
         symptom="a subscriber misses the messages of the entries that a snapshot replaced",
