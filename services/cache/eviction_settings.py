@@ -11,7 +11,7 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
@@ -56,7 +56,7 @@ async def show_eviction(call: Call, body: EvictionQuery) -> Eviction:
 @operations.answers(
     "cache.set_eviction",
     post("/cache/set_eviction"),
-    refuses=(*WRITE, *LATER),
+    refuses=WRITE,
     right="admin",
     example={"policy": "volatile-first"},
 )

@@ -19,7 +19,7 @@ from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.machine import machine_of
@@ -185,7 +185,7 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
 @cache.answers(
     "cache.commit",
     post("/cache/commit"),
-    refuses=(*WRITE, *LATER, "version_mismatch"),
+    refuses=(*WRITE, "version_mismatch"),
     example={"if_versions": {"a": 0}, "items": [{"key": "b", "val": 2}], "delete": ["c"]},
 )
 async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | NotKept:

@@ -14,7 +14,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.answers import NotKept, check, to_answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.machine import machine_of
@@ -82,7 +82,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 @lock.answers(
     "lock.acquire",
     post("/lock/acquire", elsewhere=("/lock/lock",)),
-    refuses=(*WRITE, *LATER, "deadlock"),
+    refuses=(*WRITE, "deadlock"),
     example=_EXAMPLE | {"wait": 5},
 )
 async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted | NotKept:
@@ -103,7 +103,7 @@ async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted 
 @lock.answers(
     "lock.acquire_many",
     post("/lock/acquire_many"),
-    refuses=(*WRITE, *LATER, "deadlock"),
+    refuses=(*WRITE, "deadlock"),
     example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "wait": 5},
 )
 async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll | NoneGranted | NotKept:
@@ -136,7 +136,7 @@ def _failed(call: Call, result: dict[str, Any]) -> dict[str, Any]:
 @lock.answers(
     "lock.release",
     post("/lock/release", elsewhere=("/lock/unlock",)),
-    refuses=(*WRITE, *LATER),
+    refuses=WRITE,
     example=_EXAMPLE,
 )
 async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:

@@ -17,7 +17,7 @@ from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.idempotency import ARCHIVE_FULL_TOPIC
@@ -106,7 +106,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
 @operations.answers(
     "admin.set_limits",
     post("/admin/limits"),
-    refuses=(*WRITE, *LATER),
+    refuses=WRITE,
     right="admin",
     example={"group": "queue", "limits": {"bytes_max": 536870912, "queues_max": None}},
 )

@@ -16,7 +16,7 @@ from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import BY_STREAM, Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.machine import machine_of
@@ -57,8 +57,6 @@ from .local.subscribing import AbandonedDeliveries, attach_delivery, subscribe, 
 from .local.waiting import WaitLists
 from .replicated import commands, queries
 
-#: The errors of a write, plus `not_ready`: the request uses a field that some nodes are too old to support.
-_WRITE = (*WRITE, *LATER)
 _ONE = {"msg_id": "17", "receipt": "4"}
 
 Done = TypeVar("Done")
@@ -96,7 +94,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 # Enqueuing
 
 
-@queue.answers("queue.enq", post("/queue/enq"), refuses=_WRITE, example={"key": "user:42", "value": "hello"})
+@queue.answers("queue.enq", post("/queue/enq"), refuses=WRITE, example={"key": "user:42", "value": "hello"})
 async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
     command = bodies.enqueue_of(body, _bounds(call))
@@ -106,7 +104,7 @@ async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
 @queue.answers(
     "queue.push",
     post("/queue/push", elsewhere=("/queue/publish", "/queue/send")),
-    refuses=_WRITE,
+    refuses=WRITE,
     example={"queue": "default", "payload": {"n": 1}},
 )
 async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
@@ -116,7 +114,7 @@ async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
 
 
 @queue.answers(
-    "queue.enq_batch", post("/queue/enq_batch"), refuses=_WRITE, example={"messages": [{"payload": 1}, {"value": 2}]}
+    "queue.enq_batch", post("/queue/enq_batch"), refuses=WRITE, example={"messages": [{"payload": 1}, {"value": 2}]}
 )
 async def enq_batch(call: Call, body: bodies.EnqBatchBody) -> EnqueuedMany | NotKept:
     """Enqueue several messages atomically.
@@ -160,7 +158,7 @@ def _bounds(call: Call) -> bodies.Bounds:
 @queue.answers(
     "queue.deq",
     post("/queue/deq", elsewhere=("/queue/consume", "/queue/get", "/queue/receive", "/queue/subscribe")),
-    refuses=_WRITE,
+    refuses=WRITE,
     example={"queue": "default", "wait": 5},
 )
 async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | NothingDelivered | NotKept:
@@ -226,7 +224,7 @@ def _check_consumer(call: Call, body: bodies.DeqBody | bodies.ConsumeBody) -> No
 # Ending a delivery
 
 
-@queue.answers("queue.ack", post("/queue/ack"), refuses=_WRITE, example=_ONE)
+@queue.answers("queue.ack", post("/queue/ack"), refuses=WRITE, example=_ONE)
 async def ack(
     call: Call, body: bodies.AckBody
 ) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotKept:
@@ -300,7 +298,7 @@ async def _tracked(call: Call, command: Any) -> dict[str, Any]:
     return result
 
 
-@queue.answers("queue.cancel", post("/queue/cancel"), refuses=_WRITE, example={"msg_ids": ["17"]})
+@queue.answers("queue.cancel", post("/queue/cancel"), refuses=WRITE, example={"msg_ids": ["17"]})
 async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
     """Cancel messages that are ready, delayed or in flight.
 
@@ -320,7 +318,7 @@ async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
 @queue.answers(
     "queue.config",
     post("/queue/config", elsewhere=("/queue/create", "/queue/declare")),
-    refuses=_WRITE,
+    refuses=WRITE,
     example={"queue": "jobs", "max_deliveries": 5},
 )
 async def config(call: Call, body: ConfigBody) -> Configured | NotKept:

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, WRITE
+from mufakat_server.services.base.api.errors import WRITE
 from mufakat_server.services.base.api.operation import post
 from mufakat_server.services.lock.operations import lock
 from tests.services.releases import NEXT, NextLockMachine, Take
@@ -36,7 +36,7 @@ async def take(call: Call, body: TakeBody) -> Taken:
 
 def upgrade() -> None:
     """Patches this process into the next release. Must run before the table of operations is built."""
-    lock.answers("lock.take", post("/lock/take"), refuses=(*WRITE, *LATER), example={"key": "A"})(take)
+    lock.answers("lock.take", post("/lock/take"), refuses=WRITE, example={"key": "A"})(take)
     from mufakat_server.services import app
     from mufakat_server.services.operations import catalogue
 

@@ -206,10 +206,8 @@ ALWAYS = (
 )  # fmt: skip
 #: Additional errors of a linearizable read.
 READ = ("no_leader", "no_quorum", "storage_failed", "stopping", "outcome_unknown")
-#: Additional errors of a replicated command.
-WRITE = (*READ, "idempotency_key_reused", "quota")
-#: Additional errors of a newer command, which is rejected until all nodes run a release that supports it.
-LATER = ("not_ready",)
+#: Additional errors of a replicated command. It is `not_ready` until all nodes run a release that supports it.
+WRITE = (*READ, "idempotency_key_reused", "quota", "not_ready")
 
 _REPLAYED = Annotated[bool, Meta(description="True if this repeats a stored rejection.")] | UnsetType
 

@@ -4,7 +4,7 @@ from msgspec import UNSET
 
 from mufakat_server.services.base.api.answers import NotKept, to_answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import get, post
 
 from ..bodies import message_id_of
@@ -22,7 +22,7 @@ from .state import MoveRecord
 _BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
 
 
-@queue.answers("queue.move", post("/queue/move"), refuses=(*WRITE, *LATER), right="admin", example=_BACK)
+@queue.answers("queue.move", post("/queue/move"), refuses=WRITE, right="admin", example=_BACK)
 async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
     """Start moving the ready messages of a queue to another queue.
 
@@ -43,7 +43,7 @@ async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
 
 
 @queue.answers(
-    "queue.cancel_move", post("/queue/cancel_move"), refuses=(*WRITE, *LATER), right="admin", example={"move_id": "3"}
+    "queue.cancel_move", post("/queue/cancel_move"), refuses=WRITE, right="admin", example={"move_id": "3"}
 )
 async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
     """Cancel a move.

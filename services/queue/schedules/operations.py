@@ -7,7 +7,7 @@ from mufakat_server.common.names import check_name
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.errors import LATER, READ, WRITE
+from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import get, post
 
 from ..operations import queue as queue
@@ -21,7 +21,7 @@ from .state import Scheduled as ScheduleState
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 
 
-@queue.answers("queue.schedule", post("/queue/schedule"), refuses=(*WRITE, *LATER), example=_WEEKLY)
+@queue.answers("queue.schedule", post("/queue/schedule"), refuses=WRITE, example=_WEEKLY)
 async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept:
     """Enqueue a message on a schedule.
 
@@ -42,7 +42,7 @@ async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept
 
 
 @queue.answers(
-    "queue.unschedule", post("/queue/unschedule"), refuses=(*WRITE, *LATER), example={"name": "report"}
+    "queue.unschedule", post("/queue/unschedule"), refuses=WRITE, example={"name": "report"}
 )
 async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
     """Delete a schedule.
