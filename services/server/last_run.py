@@ -73,7 +73,7 @@ def load_run(data_dir: Path) -> Run | None:
     try:
         with open(data_dir / LAST_RUN_NAME, "rb") as file:
             return msgspec.json.decode(file.read(RECORD_BYTES), type=Run)
-    except (OSError, ValueError, RecursionError):
+    except (OSError, ValueError, msgspec.DecodeError, RecursionError):
         return None
 
 

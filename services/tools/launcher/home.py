@@ -180,7 +180,7 @@ class Home:
             return None
         try:
             return self._decode(text)
-        except (ValueError, KeyError, RecursionError) as error:
+        except (ValueError, msgspec.DecodeError, KeyError, RecursionError) as error:
             raise ClusterError(
                 f"{self.cluster_path} cannot be read: it is damaged, or from another version of mufakat (use that "
                 "version to stop its nodes). `mufakat down` stops the nodes that run here. Then delete the file: "

@@ -138,7 +138,7 @@ class HttpLink:
         except (ClientConnectorError, ConnectionTimeoutError) as error:
             detail = f"{self.address} cannot be reached: {why(error)}"
             return Answer(503, {"ok": False, "reason": "", "detail": detail})
-        except (OSError, ClientError, TimeoutError, ValueError) as error:
+        except (OSError, ClientError, TimeoutError, ValueError, msgspec.DecodeError) as error:
             raise NodeLost(f"{self.address}: {why(error)}") from error
 
     @asynccontextmanager
@@ -221,7 +221,7 @@ class HttpLink:
                     raise Ended(Answer(response.status, self._read(await response.read())))
                 async for event in _server_sent(response):
                     yield event
-        except (OSError, ClientError, TimeoutError, ValueError) as error:
+        except (OSError, ClientError, TimeoutError, ValueError, msgspec.DecodeError) as error:
             raise NodeLost(f"{self.address}: {why(error)}") from error
         raise NodeLost(f"{self.address} closed the connection")
 

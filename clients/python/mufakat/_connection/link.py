@@ -162,14 +162,14 @@ class Reader:
         self._body = msgspec.json.Decoder(dict[str, Any], float_hook=parse_float).decode
 
     def frame(self, text: bytes | str) -> Frame:
-        """Decodes a WebSocket frame. Raises `ValueError` if it is malformed."""
+        """Decodes a WebSocket frame. Raises `ValueError` or `msgspec.DecodeError` if it is malformed."""
         try:
             return self._frame(text)
         except msgspec.ValidationError:
             return [(number, status, self.body(bytes(body))) for number, status, body in _parts(text)]
 
     def body(self, text: bytes | str) -> dict[str, Any]:
-        """Decodes a response body. Raises `ValueError` if it is not a JSON object."""
+        """Decodes a response body. Raises `ValueError` or `msgspec.DecodeError` if it is not a JSON object."""
         try:
             return self._body(text)
         except msgspec.ValidationError:

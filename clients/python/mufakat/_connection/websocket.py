@@ -265,7 +265,7 @@ class WebSocketLink:
                     await self._socket.pong(message.data)
                 elif message.type is not WSMsgType.PONG:
                     break
-        except (ConnectionError, ClientError, RuntimeError, ValueError) as error:
+        except (ConnectionError, ClientError, RuntimeError, ValueError, msgspec.DecodeError) as error:
             why = f"the connection broke: {error}"
         finally:
             self._end(why)

@@ -196,7 +196,9 @@ def _request_schema(kind: type[Struct], schema: Schema) -> Schema:
 def _allow_escaped_names(field: Schema) -> None:
     """Lets a field accept escaped names, too. The field holds a key, an optional key, or a list or map of keys."""
     key = field.get("items") or field.get("propertyNames") or field.get("anyOf", [field])[0]
-    key["pattern"] += f"|{_ESCAPED_NAME}"
+    # Before version 0.22, msgspec does not describe the keys of a map, so the schema already allows any name.
+    if "additionalProperties" not in key:
+        key["pattern"] += f"|{_ESCAPED_NAME}"
 
 
 def _description(service: str, name: str, special: str) -> str:
