@@ -24,7 +24,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--core", action="store_true", help="simulate only the Raft driver and core, instead of whole nodes")
     add("--transactions", action="store_true", help="run only the multi-key transactions of the cache, with faults")
     add("--mixed", action="store_true", help="mix eviction, expiry, tags, fills and log versions in the cache")
-    add("--seed", type=int, help="the first seed")
+    add("--seed", type=int, help="the first seed; with --selftest, the stored seeds are then not used")
     add("--seeds", type=int, help="the number of seeds; with --selftest, the maximum for one bug")
     add("--workers", type=int, default=0, help="the number of processes; default: one for each CPU")
     add("--coverage", action="store_true", help="print how often each fault and situation occurred")
@@ -32,7 +32,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--shrink", action="store_true", help="find the fewest faults and clients with which the seed fails")
     add("--without-faults", type=_numbers, default=frozenset(), help="skip these faults, as in 1,4,5")
     add("--without-clients", type=_numbers, default=frozenset(), help="skip these clients")
-    add("--selftest", action="store_true", help="plant each bug and count the seeds until it is caught")
+    add("--selftest", action="store_true", help="plant each bug and check that a seed catches it")
     add("--bug", action="append", choices=load_bugs(), metavar="NAME", help="with --selftest: only this bug")
     add("--group", choices=(*SERVICES, TRANSACTIONS, MIXED), help="with --selftest: search in whole nodes with it")
     arguments = parser.parse_args(words)
@@ -95,7 +95,8 @@ def _selftest(arguments: argparse.Namespace) -> int:
     if not bugs:
         sys.exit("These bugs exist only in the core mode.")
     first = FIRST_SEED if arguments.seed is None else arguments.seed
-    return run_selftest(bugs, range(first, first + (arguments.seeds or SEEDS_MAX)), arguments.workers)
+    seeds = range(first, first + (arguments.seeds or SEEDS_MAX))
+    return run_selftest(bugs, seeds, arguments.workers, uses_stored=arguments.seed is None and not arguments.group)
 
 
 def _print_failure(outcome: Outcome) -> None:

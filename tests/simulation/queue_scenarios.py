@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from tests.simulation.client import NotDone, Unknown
+from tests.simulation.client import Client, NotDone, Unknown
 from tests.simulation.disconnecting_clients import REQUEST_S, DisconnectingClient, freeze_briefly, leadership
 from tests.simulation.queue_clients import DRAIN_MAX, DRAIN_VISIBILITY_S, LEFT, WAKE, QueueClient
 from tests.simulation.queue_history import Delivery, UnknownReceive
@@ -32,6 +32,10 @@ NEXT_WOKEN_S = 0.75
 LOOK_AGAIN_S = 0.05
 #: Wait time of that consumer's request.
 NEXT_WAITS_S = 1.5
+#: Time for a consumer to enter the wait list.
+ENTER_S = 0.1
+#: Together, these responses exceed all buffers between a node and a client.
+UNREAD_RESPONSES, UNREAD_BYTES = 6, 200_000
 
 
 async def consumers_wake(run: Run, producer: QueueClient) -> bool:
@@ -193,6 +197,69 @@ async def closed_stream_requeues_messages(run: Run, producer: QueueClient) -> bo
     return True
 
 
+async def returned_messages_keep_their_order(run: Run, probe: Client) -> bool:
+    """A returned message comes before later ones. While it waits for a delay, its message group waits too."""
+    queue = {"queue": f"order{probe.new_key()}"}
+
+    async def next_after_a_nack(options: dict[str, str], delay_s: float) -> Any:
+        for payload in ("first", "second"):
+            await probe.ask("/queue/push", {**queue, "payload": payload, **options})
+        taken = await probe.ask("/queue/deq", queue)
+        await probe.ask("/queue/nack", {"msg_id": taken["msg_id"], "delay": delay_s})
+        following = await probe.ask("/queue/deq", queue)
+        await probe.ask("/queue/delete", {**queue, "force": True})
+        return following["payload"]
+
+    try:
+        found = await next_after_a_nack({}, 0.0), await next_after_a_nack({"group": "a"}, 60.0)
+    except (NotDone, Unknown):
+        return False
+    if found != ("first", None):
+        run.fail(f"after a nack without and with a delay, the next deliveries were {found}")
+    return True
+
+
+async def a_busy_consumer_passes_on_its_wake_up(run: Run, probe: Client) -> bool:
+    """The second message wakes the consumer that is just taking the first one. The next consumer must receive it."""
+    node, before = probe.random.choice([*run.world.nodes]), leadership(run, "queue")
+    queue = {"queue": f"passed{probe.new_key()}"}
+    one, other, *producers = (DisconnectingClient(run, f"passer{probe.new_key()}", node) for _ in range(4))
+
+    async def push(producer: Client) -> None:
+        await asyncio.sleep(ENTER_S + probe.random.random() * REQUEST_S / 2)
+        await producer.ask("/queue/push", {**queue, "payload": 1})
+
+    began_us, pops = probe.now_us, (each.ask("/queue/pop", {**queue, "wait": 5}, wait_s=5) for each in (one, other))
+    told = await asyncio.gather(*pops, *map(push, producers), return_exceptions=True)
+    if any(isinstance(each, NotDone | Unknown) for each in told) or leadership(run, "queue") != before:
+        return False
+    if (late_s := (probe.now_us - began_us) / 1_000_000 - ENTER_S) > WOKEN_S:
+        run.fail(f"two messages came for two waiting consumers at {node}, and one woke {late_s} s late")
+    return True
+
+
+async def an_unsent_delivery_is_requeued(run: Run, probe: Client) -> bool:
+    """A consumer stops reading its stream, so that a delivery waits behind large responses. Then it disconnects."""
+    queue, before = {"queue": f"unsent{probe.new_key()}"}, leadership(run, "queue")
+    try:
+        await probe.ask("/queue/push", {**queue, "payload": "x" * UNREAD_BYTES})
+        wire = await probe.stream_to(probe.any_node())
+        wire.transport.pause_reading()
+        for operation in ("queue.peek",) * UNREAD_RESPONSES + ("queue.deq",):
+            number, answer = wire.ask(operation, queue, {})
+            answer.add_done_callback(lambda answer: answer.exception())
+            await asyncio.sleep(LOOK_AGAIN_S)
+        wire.abort()
+        told = await probe.ask("/queue/pop", {**queue, "wait": GIVEN_BACK_S}, wait_s=GIVEN_BACK_S)
+    except (NotDone, Unknown):
+        return False
+    if leadership(run, "queue") != before:
+        return False
+    if not told["ok"] and not wire.written_of(number):
+        run.fail("a delivery that was never written to its stream did not come back")
+    return True
+
+
 async def nothing_is_left(run: Run, producer: QueueClient) -> bool:
     """Drains the queues of the trials, and returns True if no message is left in any state."""
     for queue in (WAKE, LEFT):
@@ -215,6 +282,12 @@ def trials_of(producer: QueueClient) -> tuple[Trial, ...]:
         (undelivered_messages_are_requeued, next_consumer_wakes, closed_stream_requeues_messages)
     )
     return consumers_wake, leaving, nothing_is_left
+
+
+#: Trials on queues of their own, which the history does not record.
+OWN_QUEUE_TRIALS = (
+    returned_messages_keep_their_order, a_busy_consumer_passes_on_its_wake_up, an_unsent_delivery_is_requeued,
+)  # fmt: skip
 
 
 async def _drain(producer: QueueClient, queue: str) -> None:

@@ -38,7 +38,11 @@ from tests.simulation.faults import frames_lost
 from tests.simulation.large_commits import large_commits_counted
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
-from tests.simulation.lock_scenarios import host_sleeps_while_a_lock_is_held, node_dies_while_its_client_waits
+from tests.simulation.lock_scenarios import (
+    client_leaves_at_its_grant,
+    host_sleeps_while_a_lock_is_held,
+    node_dies_while_its_client_waits,
+)
 from tests.simulation.mixed.workload import Workload
 from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
@@ -47,7 +51,7 @@ from tests.simulation.operator import Operator
 from tests.simulation.plan import MIXED, TRANSACTIONS, Plan
 from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
 from tests.simulation.queue_history import Record as QueueRecord
-from tests.simulation.queue_scenarios import trials_of
+from tests.simulation.queue_scenarios import OWN_QUEUE_TRIALS, trials_of
 from tests.simulation.raft_invariants import CheckedGroup, replicas_checked
 from tests.simulation.redis_clients import RedisCacheClient
 from tests.simulation.reduced_limits import planned_bounds
@@ -278,6 +282,7 @@ class Run:
             self._until_told(locks, partial(host_sleeps_while_a_lock_is_held, self, locks), "the host sleeps")
             self._until_told(locks, partial(node_dies_while_its_client_waits, self, locks), "a node dies")
             self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
+            self._until_told(locks, partial(client_leaves_at_its_grant, self, locks), "a client leaves")
         if "queue" in self.plan.groups:
             within_s = CLEAR_S + self.schedules.clock_spread_s()
             self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message", within_s)
@@ -286,6 +291,8 @@ class Run:
             self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")
             for trial in trials_of(drain):
                 self._until_told(drain, partial(trial, self, drain), trial.__name__)
+            for trial in OWN_QUEUE_TRIALS:
+                self._until_told(probe, partial(trial, self, probe), trial.__name__)
         if self.plan.collection_clients:
             collections = CollectionProbe(self, "redis probe")
             self._until_told(collections, collections.all_are_woken, "every node wakes its Redis clients")

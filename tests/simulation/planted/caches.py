@@ -168,7 +168,7 @@ BUGS = (
         "services.cache.replicated.tables.fill_leases:FillLeases.on_invalidated",
         "if not self.by_key:",
         "if True:",
-        group="cache",
+        group="mixed",
         symptom="a value that was computed before its tag was invalidated is stored",
     ),
     Bug(

@@ -96,8 +96,8 @@ BUGS = (
         "reads_are_answered_at_once",
         "raft.node:RaftNode.read_index",
         "await future",
-        "self.applier.applied_index",
-        group="lock",
+        "future.cancel() and self.applier.applied_index",
+        group="cache",
         symptom="a read does not see what was acknowledged before it",
     ),
     Bug(
