@@ -2,13 +2,11 @@
 
 import re
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
-from packaging.markers import Marker
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -20,14 +18,20 @@ BUILD = PYPROJECT["build-system"]["requires"]
 NEEDED = PYPROJECT["project"]["dependencies"]
 #: The server includes the library, which declares its own dependencies.
 RUN = [*BUILD, *NEEDED, *LIBRARY["project"]["dependencies"]]
-DEV = [*RUN, *PYPROJECT["project"]["optional-dependencies"]["dev"]]
-LOCUST = PYPROJECT["project"]["optional-dependencies"]["bench"]
+EXTRAS = {
+    name: [text for text in texts if not text.startswith("mufakat-server[")]
+    for name, texts in PYPROJECT["project"]["optional-dependencies"].items()
+}
+TEST = [*RUN, *EXTRAS["certs"], *EXTRAS["test"]]
+DEV = [*TEST, *EXTRAS["dev"]]
 
-
-class Pin(NamedTuple):
-    version: str
-    marker: Marker | None
-    hashes: int
+#: The supported Python versions and systems, as environments for markers.
+PLATFORMS = [
+    {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": name, "platform_machine": cpu}
+    for python in ("3.11", "3.12", "3.13", "3.14")
+    for name, cpu in (("linux", "x86_64"), ("darwin", "arm64"), ("darwin", "x86_64"), ("win32", "AMD64"))
+]
+each_platform = pytest.mark.parametrize("platform", PLATFORMS, ids=lambda platform: " ".join(platform.values()))
 
 
 def unfolded(text: str) -> Iterator[str]:
@@ -37,37 +41,34 @@ def unfolded(text: str) -> Iterator[str]:
 
 
 @cache
-def pins(name: str) -> dict[str, Pin]:
-    """Parses a lock file into pins by package name."""
-    found = {}
-    for line in unfolded((ROOT / "requirements" / name).read_text("utf-8")):
-        text, *hashes = re.split(r"\s+--hash=sha256:", line)
-        requirement = Requirement(text)
-        (exactly,) = requirement.specifier
-        assert exactly.operator == "==", line
-        found[canonicalize_name(requirement.name)] = Pin(exactly.version, requirement.marker, len(hashes))
-    return found
+def locked(name: str) -> list[Requirement]:
+    """Parses a lock file. pip rejects the whole file if one package has no hash."""
+    lines = [re.split(r"\s+--hash=", line) for line in unfolded((ROOT / "requirements" / name).read_text("utf-8"))]
+    assert [text for text, *hashes in lines if not hashes or "==" not in text] == []
+    return [Requirement(text) for text, *_ in lines]
 
 
-def platforms(marker: Marker | None) -> set[tuple[str, str]]:
-    """Returns the supported Python versions and systems to which a requirement with this marker applies."""
-    return {
-        (python, system)
-        for python in ("3.11", "3.12", "3.13", "3.14")
-        for system in ("linux", "darwin", "win32")
-        if marker is None
-        or marker.evaluate({"python_version": python, "python_full_version": f"{python}.0", "sys_platform": system})
-    }
+def on(platform: dict[str, str], requirements: Iterable[Requirement]) -> list[Requirement]:
+    return [each for each in requirements if each.marker is None or each.marker.evaluate(platform)]
 
 
-@pytest.mark.parametrize(("name", "needed"), [("run.txt", RUN), ("dev.txt", DEV), ("bench.txt", LOCUST)])
-def test_the_lock_files_satisfy_pyproject(name, needed):
-    """If this test fails, run `make lock`. pip rejects the whole file if one package has no hash."""
-    assert [package for package, pin in pins(name).items() if not pin.hashes] == []
-    for requirement in map(Requirement, needed):
-        pin = pins(name)[canonicalize_name(requirement.name)]
-        assert requirement.specifier.contains(pin.version), f"{requirement}, but {pin.version} is locked"
-        assert platforms(requirement.marker) <= platforms(pin.marker), requirement
+def pins(name: str, platform: dict[str, str] = PLATFORMS[0]) -> dict[str, str]:
+    """Returns the version of each package that a lock file installs on the platform."""
+    return {canonicalize_name(each.name): str(each.specifier)[2:] for each in on(platform, locked(name))}
+
+
+@each_platform
+def test_the_lock_files_satisfy_pyproject(platform):
+    """If this test fails, run `make lock`."""
+    for name, needed in {"run.txt": RUN, "test.txt": TEST, "dev.txt": DEV, "bench.txt": EXTRAS["bench"]}.items():
+        versions = pins(name, platform)
+        for requirement in on(platform, map(Requirement, needed)):
+            version = versions[canonicalize_name(requirement.name)]
+            assert requirement.specifier.contains(version), f"{requirement}, but {name} has {version}"
+
+
+def test_the_main_tests_install_no_browser_site_builder_or_type_checker():
+    assert {"playwright", "sphinx", "mypy", "basedpyright"} <= pins("dev.txt").keys() - pins("test.txt").keys()
 
 
 def test_the_dependencies_page_lists_exactly_the_declared_dependencies():
@@ -88,18 +89,22 @@ def test_the_server_declares_the_dependencies_of_the_bundled_library():
     assert not ours & {*needed, *pins("run.txt"), *pins("dev.txt")}
 
 
-def test_all_lock_files_pin_the_same_versions():
-    """The tests must use the packages of a node, and Locust is installed into the environment of the tests."""
-    run, dev, bench = pins("run.txt"), pins("dev.txt"), pins("bench.txt")
+@each_platform
+def test_all_lock_files_pin_the_same_versions(platform):
+    """The tests must use the packages of a node, and all files are installed into one environment."""
+    run, test, dev, bench = (pins(f"{name}.txt", platform) for name in ("run", "test", "dev", "bench"))
 
-    assert [name for name, pin in run.items() if pin != dev[name]._replace(marker=pin.marker)] == []
-    assert [name for name in dev.keys() & bench.keys() if dev[name].version != bench[name].version] == []
+    assert run.items() <= test.items() <= dev.items()
+    assert [name for name in dev.keys() & bench.keys() if dev[name] != bench[name]] == []
 
 
 #: The allowed arguments of `pip install` and `pip download`, without the output and destination flags.
 #: Third-party packages must come from a lock file. This project's packages must install without downloads.
-LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?requirements/(run|dev|bench)\.txt")
+LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?requirements/(\w+)\.txt")
 OURS = re.compile(r"--no-index --no-deps --no-build-isolation (--editable clients/python --editable \.|/src)")
+HARMLESS_FLAGS = (
+    "--quiet --disable-pip-version-check ", "--dest docker/wheels --python-version $$version ", " --no-compile",
+)  # fmt: skip
 
 
 def installs(text: str) -> list[str]:
@@ -112,14 +117,14 @@ def installs(text: str) -> list[str]:
         while (filled := re.sub(r"\$\((\w+)\)", lambda named: values.get(named[1], ""), line)) != line:
             line = filled
         found += re.findall(r"\bpip3? (?:install|download) (.*?)(?= *(?:&&|\|\||;|$))", line)
-    for flags in ("--quiet --disable-pip-version-check ", "--dest docker/wheels --python-version $$version "):
+    for flags in HARMLESS_FLAGS:
         found = [text.replace(flags, "") for text in found]
     return found
 
 
 @pytest.mark.parametrize(
     ("name", "lock_files", "our_installs"),
-    [("Makefile", ["run", "dev", "bench", "run"], 2), ("docker/Dockerfile", ["run"], 1), (".ci/run", [], 0)],
+    [("Makefile", ["run", "test", "dev", "bench", "run"], 3), ("docker/Dockerfile", ["run"], 1), (".ci/run", [], 0)],
 )
 def test_only_locked_packages_are_installed(name, lock_files, our_installs):
     """This includes build dependencies."""
