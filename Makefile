@@ -12,6 +12,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 # Stamp files of the installations. They are rebuilt when the dependencies change.
 RUN := $(VENV)/.installed-run
+TEST := $(VENV)/.installed-test
 DEV := $(VENV)/.installed-dev
 BENCH := $(VENV)/.installed-bench
 
@@ -33,9 +34,8 @@ COMPILE := $(BIN)/uv pip compile --quiet --no-config --universal --python-versio
 	--generate-hashes --only-binary :all: --custom-compile-command 'make lock'
 BUILD_REQUIRES := import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")
 
-# All tests that start nodes run on one worker (tests/conftest.py). A hanging test ends its worker. The worker is not
-# restarted, because it would run the same test again.
-PYTEST := $(BIN)/python -m pytest --numprocesses auto --max-worker-restart 0 --dist loadgroup --no-loadscope-reorder
+# tests/selection.py assigns the tests to groups.
+PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup
 
 # Every warning is an error. Sphinx does not repeat the warnings of cached pages, so the cache is not used.
 SITE := $(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees
@@ -60,7 +60,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # make ignores a misspelled variable, and rejects an unknown target only after it has run the others. Both
 # `make kill-leader cache` and `make kill-leader group=cache` would kill the leader of the default group.
 ON_COMMAND_LINE = $(if $(filter command line,$(origin $(1))),$(1))
-LOWER_CASE := $(strip $(foreach name,group mode n node port_offset timeout topology,$(call ON_COMMAND_LINE,$(name))))
+LOWER_CASE := $(strip $(foreach name,group mode n node part port_offset timeout topology,$(call ON_COMMAND_LINE,$(name))))
 $(if $(LOWER_CASE),$(error Write the variable `$(firstword $(LOWER_CASE))` in upper case))
 BARE_GROUP := $(firstword $(filter lock queue cache,$(if $(filter kill-leader scale,$(MAKECMDGOALS)),$(MAKECMDGOALS))))
 $(if $(BARE_GROUP),$(error Write GROUP=$(BARE_GROUP) instead of `$(BARE_GROUP)`))
@@ -68,8 +68,18 @@ $(if $(BARE_GROUP),$(error Write GROUP=$(BARE_GROUP) instead of `$(BARE_GROUP)`)
 # These targets run `mufakat`, which then gives its advice as make commands.
 up down status logs kill-leader scale monitoring: export _MUFAKAT_CALLER := make
 
-help:  ## show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile
+# `##@ Title` starts a group that `make help` shows. For `##@ topic: summary`, it shows only the summary.
+help:
+	@awk -F ':.*## ' '/^##@ [A-Z]/ {print substr($$0, 5)} \
+		/^##@ [a-z]/ {if (!more++) print "More targets"; split(substr($$0, 5), topic, ": "); \
+			printf "  make %-17s %s\n", "help-" topic[1], topic[2]} \
+		/^[a-z-]+:.*## / && !more {printf "  make %-12s %s\n", $$1, $$2}' Makefile
+
+help-%:
+	@awk -F ':.*## ' '/^##@ / {shown = /^##@ $*:/} END {if (!count) {print "No such topic; see `make help`."; exit 1}} \
+		/^[a-z-]+:.*## / && shown {count++; printf "  make %-18s %s\n", $$1, $$2}' Makefile
+
+##@ Cluster
 
 up: $(RUN) $(wildcard $(WHEELS))  ## start a cluster: TOPOLOGY=separated|combined MODE=docker|local PORT_OFFSET=n TIMEOUT=s
 	@$(BIN)/mufakat up $(if $(TOPOLOGY),--topology $(TOPOLOGY)) $(if $(MODE),--mode $(MODE)) \
@@ -84,31 +94,49 @@ status: $(RUN)  ## show the nodes and the leaders
 logs: $(RUN)  ## follow the logs of all nodes, or of one: NODE=node1
 	@$(BIN)/mufakat logs --follow $(NODE)
 
-kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache and show the new leader; FORCE=1 never asks
+kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache; FORCE=1 never asks
 	@$(BIN)/mufakat kill-leader --group $(GROUP) $(if $(filter 1,$(FORCE)),--force)
 
-scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes; removes only added nodes
+scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes
 	@$(BIN)/mufakat scale --group $(GROUP) $(or $(N),3) $(if $(TIMEOUT),--timeout $(TIMEOUT))
 
-dev: $(DEV)  ## run one node with all services on port 8001, and reload when a file changes
+monitoring: $(RUN)  ## monitor the cluster with the installed Prometheus: PORT=n
+	@$(BIN)/python -m docker.monitoring.local $(if $(PORT),--port $(PORT))
+
+demo: $(DEV)  ## show a cluster under load while its leader is killed
+	@$(BIN)/python -m bench.demo --picture docs/images/failover.png
+
+##@ Development
+
+test: $(TEST)  ## run the main tests (two minutes on two processors)
+	@$(PYTEST) --tier main
+
+lint: $(DEV)  ## check the style and the types
+	$(BIN)/ruff check .
+	$(BIN)/mypy mufakat_server docker/monitoring release clients/python/mufakat clients/python/mufakat_cli \
+		clients/python/examples/jobs bench
+
+dev: $(DEV)  ## run one node on port 8001, and reload when a file changes
 	@MUFAKAT_NODE_ID=node1 MUFAKAT_GROUPS=lock,queue,cache MUFAKAT_CLUSTER=node1=127.0.0.1:8001 \
 		MUFAKAT_REDIS_PORT=6380 MUFAKAT_DATA_DIR=$${MUFAKAT_HOME:-.mufakat}/dev $(BIN)/adev runserver --root . --port 8001 \
 		--app-factory create_app services/app.py
 
-test: $(DEV)  ## run the main tests (up to ten minutes on two processors)
-	@$(PYTEST) -m "not long and not nightly and not docker"
+docs: $(DEV)  ## update the generated docs, and build the site in build/site
+	@$(BIN)/python -m docs.tables --write
+	@$(BIN)/python -m docs.images.draw
+	@$(SITE) . build/site
+	@echo "The site is built: open build/site/index.html."
+
+clean:  ## delete the installed packages and keep the cluster's data
+	rm -rf $(VENV) *.egg-info
+
+##@ tests: the slower tiers, containers, the comparison with Redis
 
 test-long: $(DEV)  ## run the slower tests that .ci/run adds to the main tests
-	@$(PYTEST) -m "long and not nightly and not docker"
+	@$(PYTEST) --tier long
 
-test-nightly: $(DEV)  ## run what is too slow for .ci/run: more tests, the Docker tests, and all planted bugs
-	@$(PYTEST) -m "nightly and not docker"
-	@$(BIN)/python -m tests.simulation --core --seed 201 --seeds 800
-	@$(BIN)/python -m tests.simulation --seed 21 --seeds 180
-	@$(BIN)/python -m tests.simulation --transactions --seed 21 --seeds 480
-	@$(BIN)/python -m tests.simulation --mixed --seed 21 --seeds 480
-	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000
-	@$(MAKE) --no-print-directory --jobs 1 test-docker sim-selftest sim-shell-selftest
+test-nightly: $(DEV)  ## run what is too slow for .ci/run, or only some parts: PART="docker bugs"
+	@$(BIN)/python -m tests.nightly $(PART)
 
 test-all:  ## run test, test-long and test-nightly
 	@$(MAKE) --no-print-directory --jobs 1 test test-long test-nightly
@@ -123,44 +151,18 @@ test-redis: $(DEV) $(REDIS_7_4)/bin/redis-server  ## compare with Redis 7.4 from
 	@TEST_REDIS_7_4=$(REDIS_7_4)/bin/redis-server $(PYTEST) -m "not docker" \
 		$$(grep -rl --include 'test_*.py' needs_redis_7_4 tests)
 
-lint: $(DEV)  ## check the style and the types
-	$(BIN)/ruff check .
-	$(BIN)/mypy mufakat_server docker/monitoring release clients/python/mufakat clients/python/mufakat_cli \
-		clients/python/examples/jobs bench
-
-docs: $(DEV)  ## update the generated parts of the docs and build the site in build/site
-	@$(BIN)/python -m docs.tables --write
-	@$(BIN)/python -m docs.images.draw
-	@$(SITE) . build/site
-	@echo "The site is built: open build/site/index.html."
-
-demo: $(DEV)  ## show a cluster under load while its leader is killed; draws docs/images/failover.png
-	@$(BIN)/python -m bench.demo --picture docs/images/failover.png
-
-screenshots: $(DEV)  ## update the screenshots of the web page and the picture of the metrics (needs Chromium and Prometheus)
-	@$(BIN)/python -m docs.images.screenshots
-	@$(BIN)/python -m docs.images.dashboards
-
-monitoring: $(RUN)  ## monitor the running cluster with the locally installed Prometheus: PORT=n
-	@$(BIN)/python -m docker.monitoring.local $(if $(PORT),--port $(PORT))
-
-dashboards: $(RUN)  ## generate the Grafana dashboards from docker/monitoring/boards.py, and the Kubernetes alerts
-	@$(BIN)/python -m docker.monitoring.grafana
-	@$(BIN)/python -m docker.monitoring.kubernetes
-
-dashboard-pictures: $(DEV)  ## draw the dashboards in build/dashboards from the data of `make monitoring`: PORT=n MINUTES=n
-	@$(BIN)/python -m docker.monitoring.pictures $(if $(PORT),--port $(PORT)) $(if $(MINUTES),--minutes $(MINUTES))
+##@ faults: simulation, fuzzing, faults on real clusters
 
 sim: $(DEV)  ## simulate groups of Raft cores: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --core --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
 
-sim-selftest: $(DEV)  ## plant bugs in Raft and count the seeds until each is caught
+sim-selftest: $(DEV)  ## plant bugs in Raft, and check that a seed catches each
 	@$(BIN)/python -m tests.simulation --core --selftest
 
 sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
 
-sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core and count the seeds until each is caught
+sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed catches each
 	@$(BIN)/python -m tests.simulation --selftest
 
 fuzz-stream: $(DEV)  ## send random frames to a node's stream: FRAMES=n SEED=n
@@ -171,6 +173,23 @@ fuzz-http: $(DEV)  ## send requests generated from /openapi.json for ten minutes
 
 fuzz-lua: $(DEV)  ## run generated Lua scripts and check that none ends its process: SCRIPTS=n SEED=first
 	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz $(if $(SCRIPTS),--scripts $(SCRIPTS)) $(if $(SEED),--seed $(SEED))
+
+chaos-clients: $(DEV)  ## measure the pauses of Redis and SQS clients in four languages under faults: ONLY=text FAULT=name
+	@$(BIN)/python -m tests.chaos.clients $(if $(ONLY),--only "$(ONLY)") $(if $(FAULT),--fault "$(FAULT)")
+
+chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs use the library: SECONDS=n SEED=n (partitions as root)
+	$(BIN)/python -m tests.chaos.library --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
+
+chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minutes while clients write: SECONDS=n SEED=n
+	@$(BIN)/python -m tests.chaos.operator --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
+
+chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
+	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
+
+soak: $(DEV)  ## load the queues for twelve minutes, and check memory, throttling and keys: SECONDS=n ONLY=library|sqs
+	@$(BIN)/python -m bench.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ONLY),--only "$(ONLY)")
+
+##@ benchmarks: throughput, latency, memory, comparisons
 
 bench: $(DEV)  ## measure all figures of the docs (about 25 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
@@ -230,20 +249,18 @@ bench-network: $(DEV)  ## measure writes and elections on slow networks and disk
 bench-cache: $(DEV)  ## measure how long a frozen node delays the writes of a cache line that it holds
 	$(BIN)/python -m bench.costs.cache
 
-chaos-clients: $(DEV)  ## measure the pauses of Redis and SQS clients in four languages under faults: ONLY=text FAULT=name
-	@$(BIN)/python -m tests.chaos.clients $(if $(ONLY),--only "$(ONLY)") $(if $(FAULT),--fault "$(FAULT)")
+##@ maintenance: pictures, dashboards, lock files, releases
 
-chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs use the library: SECONDS=n SEED=n (partitions as root)
-	$(BIN)/python -m tests.chaos.library --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
+screenshots: $(DEV)  ## update the screenshots of the web page and the picture of the metrics (needs Chromium and Prometheus)
+	@$(BIN)/python -m docs.images.screenshots
+	@$(BIN)/python -m docs.images.dashboards
 
-chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minutes while clients write: SECONDS=n SEED=n
-	@$(BIN)/python -m tests.chaos.operator --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
+dashboards: $(RUN)  ## generate the Grafana dashboards from docker/monitoring/boards.py, and the Kubernetes alerts
+	@$(BIN)/python -m docker.monitoring.grafana
+	@$(BIN)/python -m docker.monitoring.kubernetes
 
-chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
-	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
-
-soak: $(DEV)  ## load the queues for twelve minutes, and check memory, throttling and keys: SECONDS=n ONLY=library|sqs
-	@$(BIN)/python -m bench.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ONLY),--only "$(ONLY)")
+dashboard-pictures: $(DEV)  ## draw the dashboards in build/dashboards from the data of `make monitoring`: PORT=n MINUTES=n
+	@$(BIN)/python -m docker.monitoring.pictures $(if $(PORT),--port $(PORT)) $(if $(MINUTES),--minutes $(MINUTES))
 
 base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docker reaches neither the base image nor PyPI
 	@docker/base-image.sh
@@ -258,11 +275,12 @@ lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRA
 		$(if $(UPGRADE),$(if $(filter all,$(UPGRADE)),--upgrade,--upgrade-package $(UPGRADE)))
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --constraint requirements/dev.txt \
 		--no-annotate --output-file requirements/run.txt --upgrade
+	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra test --constraint requirements/dev.txt \
+		--no-annotate --output-file requirements/test.txt --upgrade
 	@$(COMPILE) pyproject.toml --extra bench --constraint requirements/dev.txt --no-annotate \
 		--output-file requirements/bench.txt $(if $(UPGRADE),--upgrade)
 
-clean:  ## delete the installed packages and keep the cluster's data
-	rm -rf $(VENV) *.egg-info
+# Installations
 
 $(REDIS_7_4)/bin/redis-server:
 	@echo "Installing Redis 7.4 with $(MAMBA)."
@@ -282,11 +300,18 @@ $(RUN): pyproject.toml clients/python/pyproject.toml requirements/run.txt | $(BI
 	@$(INSTALL_OURS)
 	@touch $@
 
-$(DEV): pyproject.toml clients/python/pyproject.toml requirements/dev.txt | $(BIN)/python
+# Most files of the test tools are never imported, so pip does not compile them.
+$(TEST): pyproject.toml clients/python/pyproject.toml requirements/test.txt | $(BIN)/python
 	@echo "Installing the runtime and test dependencies."
-	@$(INSTALL_LOCKED) requirements/dev.txt || $(NOT_INSTALLED)
+	@$(INSTALL_LOCKED) requirements/test.txt --no-compile || $(NOT_INSTALLED)
 	@$(INSTALL_OURS)
 	@touch $(RUN) $@
+
+$(DEV): pyproject.toml clients/python/pyproject.toml requirements/dev.txt | $(BIN)/python
+	@echo "Installing the dependencies for development."
+	@$(INSTALL_LOCKED) requirements/dev.txt --no-compile || $(NOT_INSTALLED)
+	@$(INSTALL_OURS)
+	@touch $(RUN) $(TEST) $@
 
 $(BENCH): requirements/bench.txt $(DEV)
 	@echo "Installing Locust."

@@ -1,13 +1,17 @@
-"""Global pytest setup: test scheduling, tolerance for slow hosts, and a check for undeclared error reasons."""
+"""Global pytest setup: speed, tolerance for slow hosts, and a check for undeclared error reasons."""
 
 import gc
+import inspect
 import os
 import signal
 from collections.abc import Iterator
+from functools import partialmethod
 
 import pytest
+from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, settings
 
+from mufakat_server.common.system.runtime import GARBAGE_THRESHOLDS
 from tests.cluster.tools import WORKER_VARIABLE
 from tests.declared_errors import watch_errors
 
@@ -17,6 +21,11 @@ settings.register_profile("unhurried", deadline=None, suppress_health_check=[Hea
 settings.load_profile("unhurried")
 
 
+# The tests expect the results of click 8.2: `stderr` alone, and both streams in `output`.
+if "mix_stderr" in inspect.signature(CliRunner).parameters:
+    CliRunner.__init__ = partialmethod(CliRunner.__init__, mix_stderr=False)
+    Result.output = property(lambda result: result.stdout + result.stderr)
+
 # `nohup` and many CI servers start the tests with these signals ignored. Child processes would inherit that, and
 # tests could not stop them with the signals. A no-op handler has the same effect here, but is not inherited.
 for _number in (signal.SIGINT, signal.SIGHUP):
@@ -24,23 +33,17 @@ for _number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(_number, lambda *_: None)
 
 
-def pytest_xdist_auto_num_workers() -> int:
-    """Uses one worker more than there are CPUs, because many tests mostly wait."""
-    return (os.cpu_count() or 1) + 1
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Schedules the `cluster` tests first and on a single worker, because they are sensitive to timing."""
-    items.sort(key=lambda item: item.get_closest_marker("cluster") is None)
-    for item in items:
-        group = "clusters" if item.get_closest_marker("cluster") else str(item.path)
-        item.add_marker(pytest.mark.xdist_group(group))
+def pytest_collectstart() -> None:
+    """Pauses garbage collection, because collecting the tests creates millions of objects and almost no garbage."""
+    gc.disable()
 
 
 def pytest_collection_finish() -> None:
     """Excludes the modules and the collected tests from garbage collection. Visiting them takes 0.4 s each time."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(*GARBAGE_THRESHOLDS)
+    gc.enable()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parent.parent
 LIBRARY = ROOT / "clients" / "python"
 PACKAGES = ("raft", "common", "services")

@@ -1,4 +1,4 @@
-"""Tests the files at the repository root: make targets, git hooks and the references in Markdown pages."""
+"""Tests the files at the repository root: make targets and the references in Markdown pages."""
 
 import re
 import shutil
@@ -28,8 +28,23 @@ def test_every_target_has_help_and_is_phony():
     targets = re.findall(r"^([a-z-]+):(?!=)", MAKEFILE, re.MULTILINE)
     phony = " ".join(re.findall(r"^\.PHONY: (.*)$", MAKEFILE, re.MULTILINE)).split()
 
-    assert sorted(targets) == sorted(HELP)
-    assert sorted(targets) == sorted(phony)
+    assert sorted(targets) == sorted(phony) == sorted(["help", *HELP])
+
+
+def shown_by(target: str) -> list[str]:
+    """Returns the targets that a help target lists. Its text must fit on a terminal with 24 lines."""
+    command = ["make", "--no-print-directory", target]
+    printed = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
+    assert printed.count("\n") < 24
+    return re.findall(r"^  make (\S+)", printed, re.MULTILINE)
+
+
+def test_the_help_fits_on_one_screen_and_leads_to_every_target():
+    first = shown_by("help")
+
+    listed = [name for each in first for name in (shown_by(each) if each.startswith("help-") else [each])]
+
+    assert listed == [*HELP]
 
 
 def test_make_targets_in_the_docs_and_the_workflows_exist():
@@ -37,7 +52,7 @@ def test_make_targets_in_the_docs_and_the_workflows_exist():
 
     named = set(re.findall(r"(?:^ *|[`(\"]|&& |-rfEs )make ([a-z][a-z-]+)", text, re.MULTILINE))
 
-    assert named <= set(HELP)
+    assert named <= {"help", *HELP, *shown_by("help")}
 
 
 def test_dockerignore_includes_all_sources_of_the_server():
@@ -83,20 +98,12 @@ def test_planted_bugs_in_the_contributing_guide_exist() -> None:
     assert named and set(named) <= set(load_bugs())
 
 
-def test_the_pre_commit_hook_runs_make_lint_without_downloads():
-    """Developers then get the same results with and without pre-commit."""
-    text = (ROOT / ".pre-commit-config.yaml").read_text("utf-8")
-
-    assert ["local"] == re.findall(r"^ *-? *repo: (.+)$", text, re.MULTILINE)
-    assert ["make lint"] == re.findall(r"^ *entry: (.+)$", text, re.MULTILINE)
-    assert ["system"] == re.findall(r"^ *language: (.+)$", text, re.MULTILINE)
-
-
 #: Maximum path length relative to the repository root. Windows allows 260 characters, including the clone's path.
 PATH_CHARACTERS_MAX = 120
 PORTABLE_ENDS = r"i/(lf|none|-text) .* attr/text=auto eol=lf"
 
 
+@pytest.mark.long
 @needs_clone
 def test_a_checkout_on_windows_has_the_same_files():
     """A script with CRLF line endings fails in a container, and a name that Windows rejects breaks the clone."""

@@ -2,8 +2,12 @@
 
 import sys
 
+import pytest
+
 from bench.calls import REQUESTS, SETTLED_SECONDS, Client
 from mufakat_server.services.simulation.world import mufakat_world
+
+pytestmark = pytest.mark.long
 
 MODULES_MAX = 12
 #: The request crosses the event loop twice, so its path has three call stacks. These functions end them.

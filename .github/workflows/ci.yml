@@ -25,6 +25,27 @@ jobs:
       # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs .ci/run
 
+  # The job above uses Python 3.11. These run the main tests as a newcomer does: without root or optional programs.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { os: ubuntu-24.04, python: "3.13" }
+          - { os: ubuntu-24.04, python: "3.14" }
+          - { os: macos-15, python: "3.13" }
+          - { os: macos-15-intel, python: "3.11" }
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test PYTHON=python
+
   # The Docker tests would make .ci/run too slow, so they run next to it.
   docker:
     runs-on: ubuntu-24.04

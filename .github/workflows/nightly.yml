@@ -14,29 +14,45 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  test:
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: ./.github/actions/prepare
-      - name: Check that the runner has PowerShell, without which tests/powershell would be skipped
-        run: sudo env "PATH=$PATH" pwsh -Version
-      # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
-      - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs make test-nightly
+      - id: list
+        run: echo "names=$(python3 -m tests.nightly --list)" >> "$GITHUB_OUTPUT"
 
-  redis:
+  test:
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          # Some tests run earlier releases.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
+      - name: Install or check the programs without which nightly tests would be skipped
+        run: |
+          sudo apt-get install --yes --no-install-recommends nginx-light haproxy php-cli php-predis \
+            php-illuminate-redis ruby-sidekiq
+          sudo systemctl stop nginx haproxy
+          sudo gem install redis-client
+          sudo env "PATH=$PATH" pwsh -Version
+      # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       # The runner has Miniconda in the folder $CONDA.
-      - run: make test-redis MAMBA="$CONDA/bin/conda"
+      - run: sudo env "PATH=$PATH" "MAMBA=$CONDA/bin/conda" PYTEST_ADDOPTS=-rfEs make test-nightly "PART=$PART"
+        env:
+          PART: ${{ matrix.part }}
 
   soak:
     runs-on: ubuntu-24.04

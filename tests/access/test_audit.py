@@ -10,7 +10,7 @@ from tests.access.tools import ADMIN, CLIENT, LIMITED, OWN, Site, User
 from tests.cluster.tools import mufakat
 from tests.helpers import eventually
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def summary(lines):

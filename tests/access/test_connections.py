@@ -8,6 +8,8 @@ from mufakat_server.common.net.connection_usage import RATE_SECONDS, Usage
 from tests.access.tools import ADMIN, CLIENT, LIMITED, OWN, Site
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.long
+
 
 async def listed(site, **query):
     return (await site.ask(ADMIN, "admin.connections", **query))["connections"]

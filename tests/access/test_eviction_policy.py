@@ -5,7 +5,7 @@ import pytest
 from tests.access.tools import ADMIN, CLIENT, LIMITED_ADMIN
 from tests.helpers import eventually
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 async def test_only_an_admin_of_the_whole_cluster_sets_the_policy_and_is_audited(site):

@@ -5,7 +5,7 @@ import pytest
 from tests.access.tools import ADMIN, CLIENT, LIMITED, LIMITED_ADMIN, OTHER, OWN
 from tests.helpers import eventually
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 SET = ("CONFIG", "SET", "notify-keyspace-events")
 

@@ -15,10 +15,9 @@ from tests.helpers import eventually
 from tests.library.frameworks import test_celery_program
 from tests.redis_clients.work import redis_ports
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
-@pytest.mark.long
 def test_celery_program_needs_no_name_outside_its_prefix(cluster, tmp_path):
     settings = {
         "broker": f"mufakat://:{LIMITED.secret}@127.0.0.1:{cluster.port('node1')}//",

@@ -9,7 +9,7 @@ from tests.access.tools import ADMIN, CLIENT, LIMITED, LIMITED_ADMIN, OTHER, OWN
 from tests.cluster.tools import mufakat
 from tests.helpers import eventually
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def names(word):

@@ -4,7 +4,7 @@ import pytest
 
 from tests.access.tools import CLIENT, LIMITED, OTHER, OWN
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 async def test_invalidations_go_only_to_a_client_with_the_same_token(site):

@@ -4,6 +4,7 @@ In a command, `@` stands for the beginning of a key or channel. Each command is 
 keys, and once more for each place with another team's key there.
 """
 
+from contextlib import AsyncExitStack
 from itertools import product
 
 import pytest
@@ -11,7 +12,8 @@ import pytest
 from mufakat_server.services.protocols.redis import commands  # noqa: F401 - registers the commands
 from mufakat_server.services.protocols.redis.rdb.payloads import encode
 from mufakat_server.services.protocols.redis.table import COMMANDS
-from tests.access.tools import ADMIN, OTHER, OWN, USERS, filled, variants
+from tests.access.tools import ADMIN, OTHER, OWN, TOKENS_SETTING, USERS, filled, redis_client_of, variants
+from tests.cluster.tools import free_port, single_node, wait_raised
 from tests.services.protocols.redis.tools import Refused
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -78,6 +80,28 @@ end
 STATEFUL = ("quit", "reset", "multi", "watch", "subscribe", "psubscribe", "ssubscribe", "monitor")
 
 
+@pytest.fixture(scope="module")
+def port(tmp_path_factory):
+    """The Redis port of a single node. The thousands of writes would be much slower on a cluster."""
+    redis_port = free_port()
+    with single_node(tmp_path_factory.mktemp("node"), auth_tokens=TOKENS_SETTING, redis_port=str(redis_port)) as port:
+        wait_raised(port, {"Authorization": f"Bearer {ADMIN.secret}"})
+        yield redis_port
+
+
+@pytest.fixture
+async def connect(port):
+    """Returns a function that connects a user. The connections are closed after the test."""
+    async with AsyncExitStack() as stack:
+
+        async def connect(user):
+            client = await redis_client_of(user, port)
+            stack.push_async_callback(client.close)
+            return client
+
+        yield connect
+
+
 async def alone(client, words):
     return await client(*words)
 
@@ -98,10 +122,10 @@ def test_the_table_has_every_command():
 
 
 @pytest.mark.parametrize("role", BY_ROLE)
-async def test_commands_allow_exactly_the_right_tokens(site, role):
-    admin = await site.redis(ADMIN)
+async def test_commands_allow_exactly_the_right_tokens(connect, role):
+    admin = await connect(ADMIN)
     placeholders = {"SCRIPT": READS_KEY, "SHA": await admin("script", "load", READS_KEY), "PAYLOAD": encode(b"1")}
-    clients = {user: await site.redis(user) for user in USERS}
+    clients = {user: await connect(user) for user in USERS}
     wrong = {}
 
     for text in (text for needed, text in EXAMPLES if needed == role):
@@ -116,7 +140,7 @@ async def test_commands_allow_exactly_the_right_tokens(site, role):
                 assert await admin("eval", RESET, 0, OWN, OTHER) is None
             needed = "admin" if user.is_limited and name in ("flushall", "flushdb") else role
             expected = "done" if user.may(needed, prefixes) else "NOAUTH" if user.role == "public" else "NOPERM"
-            reply = await send(await site.redis(user) if name in STATEFUL else clients[user], words)
+            reply = await send(await connect(user) if name in STATEFUL else clients[user], words)
             is_changed = role != "reader" and not isinstance(reply, Refused)
             if outcome(name, reply) != expected:
                 wrong[text, prefixes, user.name, send.__name__] = reply

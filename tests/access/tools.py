@@ -65,6 +65,13 @@ async def filled(template, prefixes, new_id=None):
     return text
 
 
+async def redis_client_of(user, port):
+    client = await RedisClient.connect(port)
+    if user.secret:
+        assert await client("AUTH", user.secret) == "OK"
+    return client
+
+
 class Site:
     """Connects to one node. Close it after the test."""
 
@@ -118,10 +125,8 @@ class Site:
                     return 200 if status == 100 else status, answer
 
     async def redis(self, user):
-        client = await RedisClient.connect(redis_ports(self._cluster)[self._node])
+        client = await redis_client_of(user, redis_ports(self._cluster)[self._node])
         self._redis.append(client)
-        if user.secret:
-            assert await client("AUTH", user.secret) == "OK"
         return client
 
     async def sqs(self, user, operation, **members):

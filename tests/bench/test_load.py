@@ -3,6 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from bench.compare import is_beyond_noise
 from bench.users import Refused, connected, do_work
 
@@ -40,6 +42,7 @@ async def test_each_user_runs_one_operation_and_a_rejected_one_has_no_latency():
     assert (2, ["no\n"]) == (len(seen.latencies), [str(each) for each in seen.refusals])
 
 
+@pytest.mark.long
 async def test_a_broken_connection_counts_as_one_failure_and_the_others_continue():
     replies = iter([None])
 

@@ -6,6 +6,8 @@ from pamqp.frame import marshal
 
 from bench.systems import rabbitmq, redis
 
+pytestmark = pytest.mark.long
+
 ANSWERS = {
     "Redis, a number": (redis.answer_length, b":1\r\n"),
     "Redis, a string": (redis.answer_length, b"$15\r\n1797739942649-0\r\n"),

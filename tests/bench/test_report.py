@@ -14,6 +14,8 @@ from bench.scenarios import ETCD, Case
 from bench.sections.load import CASES, by_cluster
 from bench.systems import QUEUE_BATCH, QUEUE_CYCLE, WRITE
 
+pytestmark = pytest.mark.long
+
 RESULTS = read_results(PUBLISHED)
 
 

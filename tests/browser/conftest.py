@@ -9,12 +9,16 @@ import shutil
 from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from tests.browser.tools import LARGE, SCRIPT
 from tests.cluster.tools import Cluster, ask, running_cluster, wait_raised
+from tests.helpers import WITHIN_SECONDS
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+
+# Playwright waits 5 s by default. Nine nodes and a browser can need longer while other tests run.
+expect.set_options(timeout=WITHIN_SECONDS * 1000)
 
 
 @pytest.fixture(scope="package")

@@ -8,7 +8,7 @@ import pytest
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.helpers import code_blocks
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 PROGRAM, USE, _ = code_blocks("http-clients.md", "js")
 COUNTED = 1_000

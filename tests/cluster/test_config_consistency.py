@@ -4,7 +4,6 @@ import re
 from dataclasses import replace
 
 import pytest
-import yaml
 
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.home import Record, new_cluster
@@ -68,25 +67,6 @@ def test_compose_file_publishes_the_redis_ports(topology, text):
 
     site = redis_site(cluster, lambda node, port: f"127.0.0.1:${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}")
     assert quoted(text, "MUFAKAT_REDIS_SITE") == site
-
-
-@compose_files
-def test_container_log_size_is_limited(topology, text):
-    """By default, the engine keeps all logs until its disk is full."""
-    services = yaml.safe_load(text)["services"]
-
-    for node in topology.nodes:
-        assert services[node.id]["logging"]["options"] == {"max-size": "16m", "max-file": "2"}
-
-
-@compose_files
-def test_nodes_that_do_not_build_take_their_pull_policy_from_the_env_file(topology, text):
-    """tests/docker/test_compose.py checks the values with Compose."""
-    services = yaml.safe_load(text)["services"]
-
-    for service in (services[node.id] for node in topology.nodes):
-        expected = None if "build" in service else "${_MUFAKAT_PULL_POLICY:-given}"
-        assert expected == service.get("extends", {}).get("service")
 
 
 @compose_files

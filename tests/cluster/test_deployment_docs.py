@@ -27,7 +27,7 @@ from tests.cluster.doc_runner import DocRunner
 from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, is_ready, wait_until
 from tests.helpers import code_blocks
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 SETTINGS, QUEUE_SETTINGS = code_blocks("deployment.md", "ini")
 PAGE = (ROOT / "docs" / "deployment.md").read_text("utf-8")

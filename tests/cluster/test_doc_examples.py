@@ -9,7 +9,7 @@ from tests.cluster.doc_runner import DocRunner, shell_for_make
 from tests.cluster.tools import free_port_offset
 from tests.helpers import code_blocks
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,6 @@ def pattern_of(shown: str) -> str:
     return r"(?:.*\n)*".join(parts)
 
 
-@pytest.mark.long
 def test_readme_session_survives_the_death_of_any_node(tmp_path):
     """The session kills the node that happens to lead. The test then repeats the read without each cache node."""
     (session,) = code_blocks("../README.md", "console")

@@ -23,6 +23,8 @@ from mufakat_server.services.tools.launcher.home import Home, Record, new_cluste
 from mufakat_server.services.tools.launcher.logs.view import LogView
 from tests.cluster.tools import free_port_offset, wait_until
 
+pytestmark = pytest.mark.long
+
 #: A verbose fake `docker` that is controlled by files in its directory. `code` has the exit code, `ps` the
 #: containers, `volume` the volumes, and `run` the output of `docker run`. It appends its arguments to `called`.
 DOCKER = """#!{python} -IS

@@ -24,7 +24,11 @@ from tests.cluster.test_redis_ports import served
 from tests.cluster.tools import cluster_in, free_node_port, wait_until
 from tests.services.protocols.http.test_listeners import Greeters
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+]
 
 
 @pytest.fixture

@@ -15,6 +15,8 @@ from mufakat_server.services.tools.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import COMMAND, mufakat, running
 
+pytestmark = pytest.mark.long
+
 WARNING = (
     "Warning: `lock`, `queue`, `cache` will reject all requests: without node2, only 1 of 3 voters would be "
     "available (node1 is stopped).\n"

@@ -111,15 +111,15 @@ AFTER_NODE2_IS_BACK = [
 ]
 
 
+@pytest.mark.long
 def test_recorded_session_works_on_the_separated_topology(tmp_path):
     with running_cluster(tmp_path / "home", topology="separated") as separated:
         play(SEPARATED_USE, port_offset=separated.port_offset)
 
 
-@pytest.mark.long
-def test_recorded_session_works_on_the_combined_topology(combined):
-    play(COMBINED_USE, port_offset=combined.port_offset)
-    stop_nodes(combined.surroundings, ["node2"])
-    play(WHILE_NODE2_IS_AWAY, port_offset=combined.port_offset)
-    start_nodes(combined.surroundings, ["node2"])
-    play(AFTER_NODE2_IS_BACK, port_offset=combined.port_offset)
+def test_recorded_session_works_on_the_combined_topology(shared):
+    play(COMBINED_USE, port_offset=shared.port_offset)
+    stop_nodes(shared.surroundings, ["node2"])
+    play(WHILE_NODE2_IS_AWAY, port_offset=shared.port_offset)
+    start_nodes(shared.surroundings, ["node2"])
+    play(AFTER_NODE2_IS_BACK, port_offset=shared.port_offset)

@@ -21,6 +21,8 @@ from mufakat_server.services.tools.launcher.settings import changed
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import call, cluster_in, free_port_offset, mufakat
 
+pytestmark = pytest.mark.long
+
 
 def cluster(topology: str = "separated", offset: int = 0, **settings: str) -> Cluster:
     return replace(new_cluster(), settings=settings, record=Record("local", topology, offset))
@@ -70,7 +72,6 @@ def test_conflicting_or_out_of_range_ports_are_rejected(port, why):
 
 
 @pytest.mark.cluster
-@pytest.mark.long
 def test_busy_port_is_reported_everywhere_and_never_given_to_clients(tmp_path, request_combined):
     """A real Redis may own the port. A client that a node directed to that port would write to the wrong server."""
     busy, http = 6380 + request_combined.port_offset, 8001 + request_combined.port_offset
@@ -94,7 +95,6 @@ def test_busy_port_is_reported_everywhere_and_never_given_to_clients(tmp_path, r
 
 
 @pytest.mark.cluster
-@pytest.mark.long
 def test_port_that_was_taken_during_a_restart_is_reported(combined):
     busy = 6380 + combined.port_offset
     stop_nodes(combined.surroundings, ["node1"])

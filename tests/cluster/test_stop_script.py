@@ -11,7 +11,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import down
 from tests.cluster.tools import NODES, node_folder, running, states
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def run_script(home: Path) -> str:

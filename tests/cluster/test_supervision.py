@@ -25,7 +25,7 @@ from mufakat_server.services.tools.launcher.inspection.cluster_view import Clust
 from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from tests.cluster.tools import COMMAND, NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def test_up_starts_every_node_and_status_reports_them(surroundings, request_combined):

@@ -10,9 +10,9 @@ from bench.transfer import FILL, digest_of, in_steps, redis_in
 from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from mufakat_server.services.tools.transfer import target, writer
 from tests.cluster.tools import ask, free_port, kill_process_of, mufakat, running_cluster, wait_raised
-from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4
 
-pytestmark = [pytest.mark.cluster, needs_redis]
+pytestmark = [pytest.mark.cluster, needs_redis, pytest.mark.long]
 
 KEYS = 3_000
 

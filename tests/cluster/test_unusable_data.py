@@ -7,7 +7,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import up
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from tests.cluster.tools import NODES, mark, mufakat
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 ADVICE = "The data needs no repair. Install a release that supports log version 9, then restart"
 

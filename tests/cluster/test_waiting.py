@@ -68,6 +68,7 @@ def replaying(now_s: int) -> str:
     return f"the log is being replayed: {now_s // 10}%"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reason", [replaying, lambda now_s: f"{5000 - now_s // 10} entries behind"])
 def test_wait_continues_and_shows_the_progress_while_a_node_loads(backend, reason, capsys):
     backend.reason = reason
@@ -85,6 +86,7 @@ def test_timeout_shortens_the_wait_for_a_node_that_may_be_stopping(backend, monk
     assert backend.now_s == pytest.approx(seconds, abs=0.2)
 
 
+@pytest.mark.long
 def test_learner_may_need_a_second_snapshot(backend):
     backend.reason = lambda now_s: f"the leader's snapshot is being received: {now_s % 100}%"
     backend.snapshot_index = lambda now_s: now_s // 100
@@ -92,6 +94,7 @@ def test_learner_may_need_a_second_snapshot(backend):
     assert waiting.wait_votes(backend, NODE.id, ["cache"], timeout_seconds=None) == pytest.approx(READY_S, abs=2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("line", ['{{"read_bytes": {1}, "event": "{0}"}}', "12:00 [warning] {0}  read_bytes={1}"])
 def test_log_shows_the_progress_of_a_node_that_does_not_listen_yet(backend, line, capsys):
     backend.log = lambda now_s: line.format(READING, (now_s // 10 or 5000) << 20)

@@ -11,6 +11,7 @@ import os
 import random
 import signal
 import socket
+import subprocess
 import sys
 import time
 import uuid
@@ -51,6 +52,9 @@ WORKER_VARIABLE = "PYTEST_XDIST_WORKER"
 
 #: Time limit for retries. An election takes one or two seconds, and a slow host may need several elections.
 ASK_SECONDS_MAX = 20.0
+
+#: Time limit for the start of a node. It is generous, because tests may run at low priority on a busy host.
+START_SECONDS_MAX = 120
 
 #: Pause between retries.
 ASK_AGAIN_SECONDS = 0.05
@@ -182,6 +186,20 @@ def running_cluster(
     with cluster_in(folder, environ, **options) as surroundings:
         request = UpOptions(topology, "local", free_port_offset(topology))
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
+
+
+@contextmanager
+def single_node(folder: Path, **settings: str) -> Iterator[int]:
+    """Runs one node with all services, which needs far less CPU time than a cluster. Yields its client port."""
+    port = free_node_port()
+    given = {"cluster": f"node1=127.0.0.1:{port}", "data_dir": str(folder), "log_level": "error", **settings}
+    environ = {"PATH": os.environ["PATH"], **{f"MUFAKAT_{name.upper()}": text for name, text in given.items()}}
+    with subprocess.Popen([*COMMAND, "serve"], env=environ, cwd=ROOT) as process:
+        try:
+            wait_until(lambda: is_ready(port), timeout_seconds=START_SECONDS_MAX, what="the node is ready")
+            yield port
+        finally:
+            process.kill()
 
 
 def patched_cluster(folder: Path, module: str) -> AbstractContextManager[Cluster]:

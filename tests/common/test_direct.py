@@ -357,6 +357,7 @@ async def test_the_idle_timeout_starts_after_the_response() -> None:
         assert await asyncio.wait_for(reader.read(), 20) == b""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("goes", [True, False])
 async def test_an_unread_response_delays_the_next_request(goes: bool) -> None:
     """The node buffers at most one large response for a slow client."""

@@ -211,6 +211,7 @@ async def test_an_unknown_expect_header_returns_417() -> None:
     assert (answer["reason"], "`Expect: foo`" in answer["detail"]) == ("bad_request", True)
 
 
+@pytest.mark.long
 async def test_an_error_outside_the_middleware_is_also_json() -> None:
     async with serving(Served().app) as client:
         response = await client.get("/fault")
@@ -221,6 +222,7 @@ async def test_an_error_outside_the_middleware_is_also_json() -> None:
 # Slow and silent clients
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("sent", "trickle"),
     [(b"", b""), (b"GET /livez HTTP/1.1\r\nHost: loc", b""), (b"GET /livez HTTP/1.1\r\n", b"A: a\r\n")],
@@ -234,6 +236,7 @@ async def test_a_client_that_does_not_complete_its_headers_is_disconnected(sent:
         await eventually(lambda: open_connections(client) == 0)
 
 
+@pytest.mark.long
 async def test_an_idle_client_is_disconnected() -> None:
     """The pause between two requests has its own timeout."""
     async with serving(Served().app, header_timeout_s=20.0, idle_timeout_s=0.2) as client, raw(client) as sender:
@@ -243,6 +246,7 @@ async def test_an_idle_client_is_disconnected() -> None:
         assert await sender.ended() == b""
 
 
+@pytest.mark.long
 async def test_a_client_that_waits_for_a_response_stays_connected() -> None:
     """`wait` may be an hour, and event streams never end."""
     served = Served()
@@ -256,6 +260,7 @@ async def test_a_client_that_waits_for_a_response_stays_connected() -> None:
         assert (await sender.answer())[0] == "HTTP/1.1 200 OK"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trickle", [b"", b"a"])
 async def test_a_stalled_body_returns_408(trickle: bytes) -> None:
     served, refused = Served(), []
@@ -271,6 +276,7 @@ async def test_a_stalled_body_returns_408(trickle: bytes) -> None:
     assert (served.bodies, refused) == ([], ["too_slow"])
 
 
+@pytest.mark.long
 async def test_shutdown_does_not_wait_for_an_incomplete_body() -> None:
     served = Served()
     async with serving(served.app) as client, raw(client) as sender:
@@ -303,6 +309,7 @@ async def test_a_slow_but_steady_body_is_accepted() -> None:
     assert served.bodies == [b"a" * 40_000]
 
 
+@pytest.mark.long
 async def test_a_client_that_does_not_read_its_response_is_disconnected() -> None:
     """Otherwise a large response would stay in memory indefinitely."""
     refused: list[str] = []

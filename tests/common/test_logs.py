@@ -163,6 +163,7 @@ for number in range(200):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shares", [True, False])
 def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, shares: bool) -> None:
     """Crash output of the interpreter must appear in the current log file, not in a rotated file. Output that was

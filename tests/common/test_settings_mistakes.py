@@ -157,6 +157,7 @@ def test_backup_names_the_invalid_line(tmp_path):
     assert result.output.startswith("node.env: line 1: MUFAKAT_REDIS_PORT: ")
 
 
+@pytest.mark.long
 def test_node_logs_a_warning_only_for_important_names_in_the_environment():
     Path("a-file").touch()
     # The node ends by itself, because it cannot create its data directory.
@@ -169,6 +170,7 @@ def test_node_logs_a_warning_only_for_important_names_in_the_environment():
     assert warnings == ["AUTH_TOKENS: is ignored; perhaps you mean MUFAKAT_AUTH_TOKENS"]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems always use UTF-8")
 def test_value_that_the_locale_cannot_encode_is_reported_with_its_line():
     Path("node.env").write_text("MUFAKAT_NODE_ID=é\n", "utf-8")

@@ -193,6 +193,7 @@ async def test_optional_tls_serves_both_http_and_https(authority: Authority) -> 
                 assert scheme == await response.text()
 
 
+@pytest.mark.long
 def test_a_stalled_handshake_times_out(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
     """The listener tracks a connection only after the handshake, so its own timeouts would never close it."""
     monkeypatch.setattr(tls_site, "HANDSHAKE_SECONDS_MAX", 0.05)

@@ -60,6 +60,7 @@ def test_token_cannot_lose_its_prefixes_in_a_shell():
 WORDS = st.text("ab", max_size=4)
 
 
+@pytest.mark.long
 @given(st.sets(WORDS.filter(bool)), st.sets(WORDS.filter(bool), max_size=3), WORDS, WORDS, st.integers(1, 5))
 def test_page_has_the_first_allowed_names(names, prefixes, wanted, after, count):
     (token,) = parse_tokens(" ".join(["client token=secret-1", *(f"prefix={each}" for each in prefixes)]))

@@ -22,6 +22,7 @@ _VALUES = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(_VALUES, st.data())
 def test_values_round_trip_with_their_types_and_are_rejected_if_truncated(value, data):
     """A torn record must never be read as a shorter, complete record."""
@@ -84,6 +85,7 @@ def test_input_over_the_size_limit_is_rejected_before_parsing():
         unpack(b"\xc0" * (MESSAGE_BYTES_MAX + 1))
 
 
+@pytest.mark.long
 @given(st.binary(max_size=200))
 def test_random_bytes_give_a_value_or_a_wire_error(data):
     try:

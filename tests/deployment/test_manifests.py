@@ -23,6 +23,8 @@ from tests.deployment.manifests import (
     rendered,
 )
 
+pytestmark = pytest.mark.long
+
 SECRETS = {"mufakat-secrets": {"MUFAKAT_CLUSTER_SECRET": "a secret of many letters"}}
 #: The oldest Kubernetes that supports all used features (1.25 ignores `nodeTaintsPolicy`), and a recent version.
 VERSIONS = ("1.26", "1.34")
@@ -40,7 +42,6 @@ def settings_of(manifests: tuple[Manifest, ...], name: str, number: int, **confi
     return load_settings(dict(line.split("=", 1) for line in printed.splitlines()))
 
 
-@pytest.mark.long
 @overlays
 @pytest.mark.parametrize("version", VERSIONS)
 def test_manifests_are_valid_for_kubernetes(overlay, version):

@@ -89,7 +89,7 @@ def test_audit_log_of_a_container_can_be_read(combined):
 
 def test_containers_are_hardened(combined):
     """Checks: no root and no privilege escalation, a read-only root filesystem, client ports on localhost only,
-    unpublished peer ports, and no automatic restarts."""
+    unpublished peer ports, a limited log, and no automatic restarts."""
     ids = call_docker("ps", "--quiet", "--filter", f"label=com.docker.compose.project={PROJECT}").split()
 
     found = json.loads(call_docker("inspect", *ids))
@@ -101,6 +101,7 @@ def test_containers_are_hardened(combined):
         assert host["RestartPolicy"]["Name"] == "no"
         assert (host["ReadonlyRootfs"], host["CapDrop"], host["CapAdd"]) == (True, ["ALL"], None)
         assert host["SecurityOpt"] == ["no-new-privileges:true"]
+        assert host["LogConfig"]["Config"] == {"max-size": "16m", "max-file": "2"}
         published = [bindings for bindings in container["NetworkSettings"]["Ports"].values() if bindings]
         # The two ports are for HTTP and Redis clients.
         assert [[binding["HostIp"] for binding in bindings] for bindings in published] == [["127.0.0.1"]] * 2

@@ -10,7 +10,7 @@ import pytest
 from kombu import Connection, Queue
 
 from tests.cluster.tools import free_port, wait_until
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 #: The parameters of a test that runs on both brokers.
 BROKERS = ["mufakat", pytest.param("redis", marks=needs_redis)]

@@ -1,10 +1,6 @@
 """Shared fixtures: a real node, a proxy to it that blocks WebSockets, and a three-node cluster."""
 
-import os
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
-from pathlib import Path
 from socket import socket
 
 import pytest
@@ -15,7 +11,7 @@ from click.testing import CliRunner, Result
 import mufakat
 from mufakat._connection import breaker
 from mufakat_cli.commands import DATA
-from tests.cluster.tools import Cluster, free_node_port, is_ready, running_cluster, wait_raised, wait_until
+from tests.cluster.tools import Cluster, running_cluster, single_node, wait_raised
 from tests.helpers import serving
 from tests.library.adapters import addresses_of
 
@@ -23,38 +19,22 @@ from tests.library.adapters import addresses_of
 HOP_BY_HOP = {hdrs.CONNECTION, hdrs.TRANSFER_ENCODING, hdrs.CONTENT_LENGTH, hdrs.CONTENT_ENCODING, hdrs.HOST}
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a node with all three services. Tests share it, so each test must use its own keys."""
-    port = free_node_port()
-    environ = {
-        "PATH": os.environ["PATH"],
-        "MUFAKAT_NODE_ID": "node1",
-        "MUFAKAT_GROUPS": "lock,queue,cache",
-        "MUFAKAT_CLUSTER": f"node1=127.0.0.1:{port}",
-        "MUFAKAT_DATA_DIR": str(tmp_path_factory.mktemp("node")),
-        "MUFAKAT_LOG_LEVEL": "error",
-    }
-    root = Path(__file__).parents[2]
-    with subprocess.Popen(
-        [sys.executable, "-m", "mufakat_server.services.cli", "serve"], env=environ, cwd=root
-    ) as process:
-        try:
-            wait_until(lambda: is_ready(port))
-            wait_raised(port)
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            process.terminate()
+    with single_node(tmp_path_factory.mktemp("node")) as port:
+        wait_raised(port)
+        yield f"http://127.0.0.1:{port}"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes with all services. A test must leave all of them running."""
     with running_cluster(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def nodes(running: Cluster) -> str:
     """The addresses of the `running` cluster."""
     return addresses_of(running)

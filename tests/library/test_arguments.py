@@ -97,6 +97,7 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("library", [mufakat, mufakat.sync], ids=["asyncio", "sync"])
 @pytest.mark.parametrize(("error", "pattern", "call"), WRONG, ids=[pattern for _, pattern, _ in WRONG])
 async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, call, nowhere):

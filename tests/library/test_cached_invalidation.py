@@ -122,6 +122,7 @@ async def test_function_may_call_another_one_with_the_same_key(shop, key):
     assert {"net": 1, "gross": 1} == shop.calls
 
 
+@pytest.mark.long
 async def test_argument_does_not_occupy_the_key_of_other_data(other, shop, key):
     @other.cache().cached(key="role:{id}", required=True)
     async def role(id):

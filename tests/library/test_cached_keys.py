@@ -39,6 +39,7 @@ def test_two_blocking_functions_with_the_same_bare_template_have_their_own_value
     assert [15, 20] == [cached(lambda a, factor=factor: factor * a)(5) for factor in (3, 4)]
 
 
+@pytest.mark.long
 async def test_functions_and_argument_types_with_the_same_bare_template_have_their_own_values(other, threads):
     computed = []
 
@@ -122,6 +123,7 @@ def test_partial_functions_have_their_own_keys():
     assert key_of("{a}", 1, function=partial(price, b=1)) != key_of("{a}", 1, function=partial(price, b=2))
 
 
+@pytest.mark.long
 def test_function_of_a_script_is_named_after_the_file(tmp_path):
     """Otherwise all scripts would share the name `__main__`."""
     (tmp_path / "shop.py").write_text(

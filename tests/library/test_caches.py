@@ -68,6 +68,7 @@ async def test_value_invalidated_during_computation_is_computed_again(mk, other,
     assert await other.cache().get(key) == 1
 
 
+@pytest.mark.long
 async def test_cancelled_caller_never_leaks_the_fill_lease(mk, other, key):
     async def load(name: str) -> int:
         await asyncio.sleep(0)
@@ -104,6 +105,7 @@ async def test_watch_reports_a_gap_for_missed_changes(mk, key):
         break
 
 
+@pytest.mark.long
 async def test_load_that_outlasts_its_lease_is_not_repeated(mk, key, caplog):
     """Regression: the value was computed repeatedly, although it could never be stored."""
     called = []
@@ -172,6 +174,7 @@ async def test_result_of_the_wrong_type_is_not_cached(mk, key):
     assert await mk.cache().get(key) is None
 
 
+@pytest.mark.long
 async def test_oversized_value_is_rejected_immediately(mk, key):
     """Regression: the client did not recognize a proxy's own error page, and retried for 10 s."""
     with pytest.raises(mufakat.Refused) as refused:

@@ -96,6 +96,7 @@ async def test_client_discovers_the_nodes_of_another_group():
         assert (len(lock.asked), len(queue.asked)) == (1, 2)
 
 
+@pytest.mark.long
 async def test_group_with_unreachable_or_unknown_nodes_raises_a_clear_error(nowhere):
     """At first, the node of the other group knows no address. Then it keeps naming the same unreachable node."""
     async with scripted(timeout=0.3, queue_push=(404, NOT_HOSTED)) as (client, lock):
@@ -109,6 +110,7 @@ async def test_group_with_unreachable_or_unknown_nodes_raises_a_clear_error(nowh
             await client.queue("q").send(1)
 
 
+@pytest.mark.long
 async def test_node_search_without_callers_fails_silently(loop_errors):
     """Regression: asyncio logged "exception was never retrieved"."""
 
@@ -216,6 +218,7 @@ async def test_a_timeout_over_http_is_named_in_the_error():
                 await link.ask("lock.status", {"key": "a"}, None, 0.05)
 
 
+@pytest.mark.long
 async def test_backoff_leaves_time_for_another_attempt(monkeypatch):
     """Regression: a call gave up long before its timeout, so a cached function bypassed the cache."""
     monkeypatch.setattr(calls, "BETWEEN_CALLS", Backoff(first=0.05, factor=1_000, jitter=0))
@@ -276,6 +279,7 @@ async def test_client_tries_other_nodes_if_one_denies_access():
                 await client.cache().get("a")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("handlers", "told"),
     [
@@ -317,6 +321,7 @@ async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch, loop_err
     assert not loop_errors
 
 
+@pytest.mark.long
 async def test_refused_connection_raises_unavailable():
     server = http_node(queue_push=responds_with(ok=True, msg_id="1"))
     await server.start_server()

@@ -85,6 +85,7 @@ if child:
 """
 
 
+@pytest.mark.long
 async def test_forked_processes_use_distinct_owner_names_and_idempotency_keys():
     """With a shared name, both would hold the same lock. With a shared key, the second request would be skipped."""
     async with scripted(cache_incr={"value": 1}) as (_, node):
@@ -113,6 +114,7 @@ mk.close()
 """
 
 
+@pytest.mark.long
 async def test_forked_child_can_use_the_client_without_affecting_its_parent():
     """Regressions: the child waited for a thread that only the parent has, and it released the parent's lock."""
     async with scripted() as (_, node):
@@ -136,6 +138,7 @@ async def test_client_cannot_be_used_in_two_running_event_loops():
         await client.queue("q").send(3)
 
 
+@pytest.mark.long
 async def test_garbage_collected_client_disconnects():
     async with scripted() as (_, node):
         client = mufakat.connect(node.address)
@@ -191,6 +194,7 @@ async def test_stop_iteration_in_a_load_function_reaches_the_caller():
         assert {"key": "a", "lease": 7} == (await node.wait_asked("cache.delete")).body
 
 
+@pytest.mark.long
 async def test_thread_that_wakes_periodically_still_gets_its_response(monkeypatch):
     """On Windows, the periodic wakeups are the only way for Ctrl-C to interrupt a wait."""
     monkeypatch.setattr(_threads, "WAKEUP_SECONDS", 0.001)
@@ -300,6 +304,7 @@ async def test_close_releases_held_locks(caplog):
         assert not caplog.records
 
 
+@pytest.mark.long
 async def test_closed_client_does_not_reconnect(monkeypatch):
     """Regression: an unreleased lock was renewed forever, over a new connection that was never closed."""
     monkeypatch.setattr(_client_base, "CLOSE_SECONDS", 0.1)

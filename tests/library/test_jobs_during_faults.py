@@ -15,6 +15,8 @@ import mufakat
 from mufakat.testing import simulated_cluster
 from tests.library.scripted import concurrently
 
+pytestmark = pytest.mark.long
+
 #: The Saturday before daylight saving time starts in Berlin.
 SATURDAY = datetime(2026, 3, 28, 12, tzinfo=ZoneInfo("Europe/Berlin"))
 
@@ -85,7 +87,6 @@ async def test_each_job_starts_once_despite_node_failures(cluster, mk, kind):
     assert begun == Counter(jobs)
 
 
-@pytest.mark.long
 @simulated
 async def test_job_that_finishes_during_an_outage_is_acknowledged_later(cluster, mk):
     """Regression: the client retried the ack for only ten seconds, so the job ran again after half a minute."""
@@ -128,7 +129,6 @@ async def test_new_leader_redelivers_the_messages_of_dead_consumers(cluster, mk)
     assert await queue.take(wait=100) is None
 
 
-@pytest.mark.long
 @simulated
 async def test_move_continues_under_a_new_leader(cluster, mk):
     """The move keeps its rate, and each message arrives once and in order."""
@@ -149,7 +149,6 @@ async def test_move_continues_under_a_new_leader(cluster, mk):
     assert not await letters.cancel_move(move.id)
 
 
-@pytest.mark.long
 @simulated
 async def test_weekly_message_arrives_every_monday_at_eight(cluster, mk):
     """The leader is killed before the first Monday, and all nodes restart before the second Monday."""
@@ -181,7 +180,6 @@ async def test_weekly_message_arrives_every_monday_at_eight(cluster, mk):
 # Periodic work under a lock
 
 
-@pytest.mark.long
 @simulated
 async def test_two_hosts_run_a_per_minute_job_once(cluster, mk):
     """One host is slightly late, the leader dies as each job ends, and every third attempt fails."""

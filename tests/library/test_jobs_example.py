@@ -21,6 +21,8 @@ from mufakat.testing import simulated_cluster
 from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.helpers import eventually
 
+pytestmark = pytest.mark.long
+
 PROGRAM = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"
 EVENING = datetime(2026, 3, 1, 23, 50, tzinfo=UTC)
 DELIVERED = 100
@@ -110,7 +112,6 @@ def test_only_one_of_two_customers_gets_the_last_item(shop):
     shop.nodes.run(story())
 
 
-@pytest.mark.long
 def test_invalid_order_changes_nothing(shop):
     async def story() -> None:
         await shop.until_there_are(DELIVERED)
@@ -122,7 +123,6 @@ def test_invalid_order_changes_nothing(shop):
     shop.nodes.run(story())
 
 
-@pytest.mark.long
 def test_order_that_was_never_enqueued_is_packed_at_night(shop):
     """The web process died after booking the order, and the customer did not retry."""
 

@@ -35,6 +35,7 @@ def grant_with_new_token(asked: ReceivedRequest) -> ScriptedResponse:
 # Expiry
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_sure", [True, False])
 async def test_late_grant_is_confirmed_by_a_second_request(is_sure):
     """The client cannot know how long the response was in transit, or how long the process was paused."""
@@ -58,6 +59,7 @@ async def test_late_grant_is_confirmed_by_a_second_request(is_sure):
             assert released.body == {"key": "a", "client_id": first.body["client_id"]}
 
 
+@pytest.mark.long
 async def test_lock_is_lost_if_the_event_loop_is_blocked_beyond_the_ttl():
     """No timer can run while the loop is blocked, so `lost` must check the clock."""
     async with scripted(lock_acquire=granted(0.2)) as (client, _):
@@ -83,6 +85,7 @@ async def test_lock_survives_a_freeze_of_the_granting_node():
         assert not await held.sleep_or_lost(2.5)
 
 
+@pytest.mark.long
 async def test_lock_is_lost_after_its_ttl_if_renewals_fail(caplog):
     async with scripted(timeout=0.05, lock_acquire=granted(0.6), lock_renew=NO_LEADER) as (client, _):
         with pytest.raises(mufakat.LockLost):
@@ -93,6 +96,7 @@ async def test_lock_is_lost_after_its_ttl_if_renewals_fail(caplog):
     assert "cannot renew the lock 'a', which expires in " in caplog.text
 
 
+@pytest.mark.long
 async def test_expiry_during_the_release_does_not_count_as_a_lost_lock():
     async with scripted(lock_acquire=granted(0.3), lock_release=None) as (client, node):
         held = await client.lock("a", ttl=0.3).acquire()
@@ -109,6 +113,7 @@ async def test_expiry_during_the_release_does_not_count_as_a_lost_lock():
 TOO_SHORT = 1e-6
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wait", [0, 0.4])
 async def test_ttl_shorter_than_the_latency_raises_within_the_wait(wait):
     """Regression: the client repeated the request forever, without a backoff."""
@@ -122,6 +127,7 @@ async def test_ttl_shorter_than_the_latency_raises_within_the_wait(wait):
         await node.wait_asked("lock.release")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("answer", [granted(TOO_SHORT), {**NOT_HELD, "token": 1}])
 async def test_unlimited_wait_backs_off_if_each_grant_expires_immediately(answer, caplog):
     """The backoff matters because each request is a write to the cluster."""
@@ -142,6 +148,7 @@ async def test_unlimited_wait_backs_off_if_each_grant_expires_immediately(answer
     assert "longer `ttl`" in caplog.messages[0]
 
 
+@pytest.mark.long
 async def test_failover_does_not_extend_a_lock_wait():
     """Regression: the retry used the full wait again, so the lock was granted to a caller that had given up."""
     asked = count(1)

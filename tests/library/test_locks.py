@@ -40,6 +40,7 @@ async def test_lock_excludes_other_clients_and_other_tasks(mk, other, key):
     assert await enter(other) > held.token
 
 
+@pytest.mark.long
 async def test_a_wait_that_needs_several_requests_lasts_its_full_time(mk, other, key, monkeypatch):
     monkeypatch.setattr("mufakat.locks.WAIT_SECONDS_MAX", 0.3)
     async with mk.lock(key):
@@ -50,6 +51,7 @@ async def test_a_wait_that_needs_several_requests_lasts_its_full_time(mk, other,
     assert time.monotonic() - began > 0.5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ignored", [(), asyncio.CancelledError], ids=["ends", "continues"])
 async def test_lost_lock_cancels_its_block(mk, other, key, ignored):
     """A block that continues gets the error at its end. Other libraries had this bug: kazoo#565, curator#985."""
@@ -122,6 +124,7 @@ async def test_deadlock_between_two_tasks_is_reported(mk, key):
     assert sorted(outcomes) == ["deadlock", "done"]
 
 
+@pytest.mark.long
 async def test_cancellation_at_any_point_leaves_the_lock_free(mk, other, key):
     """Compare redis-py#3847."""
 
@@ -184,6 +187,7 @@ def test_sync_client_completes_a_period_once(node, key):
             client.lock(key, period="today").acquire()
 
 
+@pytest.mark.long
 async def test_program_continues_after_the_block_when_leadership_is_lost(mk, key):
     tokens = []
     for _ in range(2):
@@ -204,6 +208,7 @@ async def test_leadership_lost_at_the_end_of_the_block_sets_lost(mk, key):
     assert me.lost
 
 
+@pytest.mark.long
 async def test_many_locks_are_renewed_together(other, key):
     held = await asyncio.gather(*(other.lock(f"{key}-{n}", ttl=1.5).acquire() for n in range(200)))
 
@@ -238,6 +243,7 @@ async def test_timeout_names_the_lock_that_was_not_free(mk, other, key):
         assert await is_free(mk, f"{key}-a")
 
 
+@pytest.mark.long
 async def test_all_locks_are_renewed_until_one_is_lost(other, key):
     """The loss cancels the block and releases the other locks."""
     with pytest.raises(mufakat.LockLost):

@@ -88,6 +88,7 @@ async def test_handler_continues_when_its_nodes_fail(is_notified):
         assert "first" == await working
 
 
+@pytest.mark.long
 async def test_take_retries_with_the_remaining_wait_and_cancels_on_timeout():
     """Regression: messages were delivered after the caller had given up, and stayed hidden until they timed out."""
     async with two_nodes() as (client, one, other):
@@ -141,6 +142,7 @@ async def test_consumer_logs_an_outage_once_and_the_recovery_once(has_message, m
         assert 3 == len(logged())
 
 
+@pytest.mark.long
 async def test_consumer_respects_the_retry_delay_of_an_overloaded_node():
     times: list[float] = []
 
@@ -160,6 +162,7 @@ async def test_consumer_raises_within_the_call_timeout_if_it_cannot_start():
             await anext(client.queue("q").consume())
 
 
+@pytest.mark.long
 async def test_consumer_of_an_empty_queue_survives_a_node_failure(monkeypatch):
     """Regression: a consumer that had not received any event yet failed together with its first node."""
     monkeypatch.setattr(subscription, "BEGUN_SECONDS", 0.2)
@@ -187,6 +190,7 @@ async def test_ack_is_retried_after_its_caller_is_cancelled():
         assert first.body == again.body
 
 
+@pytest.mark.long
 async def test_message_is_extended_after_its_consumer_is_closed():
     """A task that the consumer loop started may still be working on the message."""
     async with scripted() as (client, node):
@@ -299,6 +303,7 @@ async def test_loop_that_never_settles_messages_gets_a_warning(kind, monkeypatch
             await asyncio.to_thread(thread_client.close)
 
 
+@pytest.mark.long
 async def test_finished_consumers_are_garbage_collected():
     """Regression: a program that took one message per request accumulated thousands of idle consumers."""
     async with scripted(queue_deq=given()) as (client, node):

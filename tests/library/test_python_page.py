@@ -15,6 +15,8 @@ import pytest
 import mufakat
 from tests.helpers import WITHIN_SECONDS, code_blocks, eventually
 
+pytestmark = pytest.mark.long
+
 FIRST, *EXAMPLES = code_blocks("python-library.md", "python")
 RECIPES = code_blocks("recipes.md", "python")
 READMES = [
@@ -66,7 +68,6 @@ async def check_output(process: Process, program: str) -> None:
         assert told == await line_of(process)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("program", [FIRST, *READMES])
 async def test_program_prints_the_documented_output(program, node, tmp_path):
     assert ADDRESS in program and "# ->" in program

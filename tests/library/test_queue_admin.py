@@ -38,6 +38,7 @@ async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
     assert (await purging, (await queue.stats())["ready"]) == (200, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("since", [StartSweep.SINCE, 1_000], ids=["upgraded", "not upgraded"])
 @simulated
 async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, monkeypatch, caplog, since):
@@ -57,6 +58,7 @@ async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, mon
     assert await queue.delete(force=True) == 5
 
 
+@pytest.mark.long
 @simulated
 async def test_blocked_move_proposes_nothing_until_its_group_is_free(cluster, mk, monkeypatch):
     proposed, propose = [], runner.propose
@@ -116,6 +118,7 @@ def test_redrive_command_says_what_remains(cli, two_dead):
     assert "is full (max_messages). Dead letters left: 1." in result.stderr
 
 
+@pytest.mark.long
 def test_delete_command_shows_its_progress_and_the_schedules(cli, two_dead, monkeypatch):
     monkeypatch.setattr(admin, "_is_interactive", lambda: True)
     two_dead.send_many(range(1_500))

@@ -87,6 +87,7 @@ async def test_celery_can_follow_the_queue(node, configured):
         assert 800 < await due_in_s(configured, "in_flight")
 
 
+@pytest.mark.long
 async def test_each_message_is_extended_at_the_pace_that_the_queue_reports():
     timeouts = {"1": 0.3, "2": 900}
     async with scripted(queue_extend=lambda asked: {"expires_in_s": timeouts[asked.body["msg_id"]]}) as (mk, node):

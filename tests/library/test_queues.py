@@ -58,6 +58,7 @@ async def test_cancel_returns_one_result_for_each_distinct_id(mk, key):
     assert await mk.queue(key).cancel(sent, "unknown id", sent) == {sent: "cancelled", "unknown id": "not_found"}
 
 
+@pytest.mark.long
 async def test_cancelling_a_message_stops_its_handler(mk, other, key):
     """The message counts as lost, and is not redelivered."""
     queue = mk.queue(key, visibility=0.6)

@@ -21,6 +21,8 @@ from mufakat.testing import ClusterFailed, simulated_cluster
 from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.library.scripted import concurrently
 
+pytestmark = pytest.mark.long
+
 EVENING = datetime(2026, 3, 1, 22, tzinfo=UTC)
 FAULTS = ("kill", "freeze", "cut")
 
@@ -141,7 +143,6 @@ async def test_nodes_can_fail_and_recover(nodes, mk):
     await nodes.mend()
 
 
-@pytest.mark.long
 @simulated
 async def test_resumed_hosts_keep_their_timer_interval(nodes):
     """Time was skipped while the hosts were suspended. A node with late timers would not start an election."""

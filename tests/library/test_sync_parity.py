@@ -47,6 +47,7 @@ def test_shared_types_can_be_imported_from_both_apis(name):
     assert getattr(mufakat, name) is getattr(mufakat.sync, name)
 
 
+@pytest.mark.long
 def test_importing_the_package_also_imports_its_public_modules():
     """Programs use `mufakat.workers.Worker` after a plain `import mufakat`."""
     found = subprocess.run(

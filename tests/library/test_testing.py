@@ -104,6 +104,7 @@ async def test_cancelled_start_leaves_no_process(monkeypatch, tmp_path):
     await eventually(lambda: not processes_of(tmp_path))
 
 
+@pytest.mark.long
 def test_node_that_exits_at_startup_reports_the_reason(monkeypatch):
     monkeypatch.setattr(mufakat.testing, "token_hex", lambda _: "short")
 

@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.long
+
 #: In each round, four threads use new types for the first time concurrently.
 PROGRAM = """
 import sys

@@ -41,6 +41,7 @@ async def seven(_: object) -> int:
     return 7
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "trouble", [pytest.param(each, marks=() if each == "frozen" else pytest.mark.long) for each in TROUBLES]
 )
@@ -71,6 +72,7 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
         assert "The cache is available again" == end
 
 
+@pytest.mark.long
 async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypatch, caplog):
     # The failover normally takes 0.3 s, but longer on a busy host.
     monkeypatch.setattr(breaker, "ANSWER_SECONDS", 20.0)
@@ -102,6 +104,7 @@ async def test_cached_function_runs_directly_if_no_node_is_reachable(is_silent):
             assert monotonic() - begun_s < SOON_SECONDS
 
 
+@pytest.mark.long
 async def test_required_cache_raises_within_the_call_timeout():
     """Regression: the call took 10 s longer, although it was not waiting for another caller."""
     async with scripted(timeout=0.5, cache_get=NO_LEADER) as (client, _):
@@ -171,6 +174,7 @@ async def test_lease_is_released_if_its_response_was_lost(gives_up):
         assert 1 == len({asked.options["idempotency_key"] for asked in of_key(node, "a")})
 
 
+@pytest.mark.long
 async def test_failed_put_releases_the_lease(monkeypatch):
     """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after the outage.
     """
@@ -194,6 +198,7 @@ def no_json(_: str) -> Any:
     return asyncio.sleep(0, {(1, 2): "\ud800"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("load", [too_long, no_json])
 async def test_value_that_the_cache_rejects_is_still_returned(load, mk, key, caplog):
     """Regression: the caller got an error although the value had been computed."""

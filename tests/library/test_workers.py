@@ -75,6 +75,7 @@ async def test_awaitable_returned_by_a_sync_function_is_awaited_before_the_ack()
         assert done.is_set()
 
 
+@pytest.mark.long
 async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
     monkeypatch.setattr(consumer, "FORGOTTEN_SECONDS", 0.1)
 
@@ -83,6 +84,7 @@ async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
         assert not caplog.records
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fails", [False, True])
 async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fails, monkeypatch, caplog):
     """Regression: the message was requeued immediately, so another worker processed it concurrently."""

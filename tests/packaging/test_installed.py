@@ -32,7 +32,7 @@ from tests.packaging.test_versions import ROOT, make_clone, version_of
 from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
 from tests.sqs_clients.work import client_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 TOOLS = Path(sys.executable).parent
 #: Many CI servers put the working directory on the import path.
@@ -101,7 +101,6 @@ def wheels(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     return [build(project, clone, version_of(clone), folder)[0] for project in (SERVER, LIBRARY)]
 
 
-@pytest.mark.long
 def test_a_clone_without_symbolic_links_builds_the_same_wheel(clone, wheels, tmp_path):
     """On Windows, git checks out the links in `mufakat_server/` as text files."""
     run("git", "clone", "--quiet", "--config", "core.symlinks=false", clone, "windows", cwd=tmp_path)
@@ -178,14 +177,12 @@ def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
     assert "mufakat-server, version" in run(mufakat, "--version", cwd=tmp_path)
 
 
-@pytest.mark.long
 def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, library, both):
     check_nodes(cluster, clone, version_of(clone))
     check_client(cluster, library, version_of(clone))
     assert "aiohttp" in [each.name for each in dependencies_in(both)]
 
 
-@pytest.mark.long
 def test_modules_have_the_same_names_in_a_wheel_an_editable_install_and_a_clone(both, tmp_path):
     """The server must not import the application's `common`, `raft` and `services`."""
     paths = (path.relative_to(ROOT).with_suffix("") for name in OURS for path in (ROOT / name).rglob("*.py"))
@@ -197,7 +194,6 @@ def test_modules_have_the_same_names_in_a_wheel_an_editable_install_and_a_clone(
         assert modules == run(scripts / "python", "-c", LOADED, *modules, cwd=folder).split()
 
 
-@pytest.mark.long
 def test_the_command_has_the_subcommands_of_the_installed_packages(library, both):
     """Neither the library nor its dependencies may emit a warning. A server command hints at the missing server."""
     strict = (library / "bin" / "python", "-W", "error")
@@ -223,7 +219,6 @@ def test_the_public_api_of_the_library_is_fully_typed(wheels, tmp_path):
     assert "completeness score: 100%" in run(*command, cwd=ROOT, PATH=f"{tmp_path / 'bin'}:{os.environ['PATH']}")
 
 
-@pytest.mark.long
 async def test_an_installed_node_serves_the_stream_sqs_and_metrics(cluster):
     """A broken stream would otherwise go unnoticed, because the library falls back to plain HTTP."""
     async with aiohttp.ClientSession() as session, session.ws_connect(f"{cluster.address}/stream") as socket:
@@ -239,7 +234,6 @@ async def test_an_installed_node_serves_the_stream_sqs_and_metrics(cluster):
     assert b'mufakat_limit{group="lock",limit="holds_max"}' in cluster.get("/metrics")
 
 
-@pytest.mark.long
 def test_django_redis_can_use_scripts_on_an_installed_cluster(cluster):
     """The server's wheel must include all files and dependencies that scripts need."""
     check_django_redis([REDIS_PORT + cluster.offset + node for node in range(3)], lambda: None)
@@ -254,7 +248,6 @@ def test_rate_limiters_can_use_scripts_on_an_installed_cluster(language, cluster
     check_limits(make_limiter(language, tmp_path / language), ports, lambda: None)
 
 
-@pytest.mark.long
 def test_the_installed_command_writes_a_backup_and_restores_it(both, cluster, tmp_path):
     mufakat, backup, data = both / "bin" / "mufakat", tmp_path / "lock.backup", tmp_path / "node1"
     run(mufakat, "lock", "acquire", "backed-up", cwd=cluster.folder, **HERE)

@@ -15,6 +15,8 @@ from release.report import write_checksums
 from release.repository import plan_release
 from tests.packaging.test_versions import ROOT, commit, make_clone, version_of
 
+pytestmark = pytest.mark.long
+
 ENTRIES = "\n### Fixed\n\n- A bug.\n\n## `a6f0564`\n\n- An old entry.\n"
 
 

@@ -14,6 +14,8 @@ from mufakat_cli.version import RELEASE
 from release.commands import run
 from release.numbering import VERSION_FILE
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 RUNNING = "from mufakat_server.services.base.version import VERSION; print(VERSION)"
 #: Time of the first commit, in seconds since the epoch.

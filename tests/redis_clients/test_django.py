@@ -12,7 +12,7 @@ from redis.exceptions import LockNotOwnedError
 
 from tests.services.protocols.redis.test_differential import redis_server
 from tests.services.protocols.redis.tools import redis_cluster
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 BACKENDS = pytest.mark.parametrize("backend", [BuiltIn, DjangoRedis], ids=["built-in", "django-redis"])
 

@@ -16,7 +16,7 @@ from tests.languages import make_program
 from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
 from tests.redis_clients.work import LOCK_SECONDS, ROUNDS, judge, redis_ports, work_while_a_node_dies
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 @pytest.fixture
@@ -43,7 +43,6 @@ def sentinels(combined):
 # Clients of the leader, which find another node through Sentinel
 
 
-@pytest.mark.long
 def test_clients_fail_over_with_sentinel(leader, sentinels, kill_leader):
     work_while_a_node_dies([Sentinel(sentinels).master_for(leader) for _ in range(3)], kill_leader)
 

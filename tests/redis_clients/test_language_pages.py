@@ -19,6 +19,8 @@ from tests.languages import MAKE_SECONDS_MAX, fetch
 from tests.redis_clients.work import redis_ports
 from tests.sqs_clients.work import settings_for
 
+pytestmark = pytest.mark.long
+
 PROGRAMS = Path(redis_clients.__file__).with_name("redis")
 #: For each page: the folder of its source files, and the command that starts its first program.
 PAGES = {
@@ -50,7 +52,6 @@ def master_of(cluster):
     )
 
 
-@pytest.mark.long
 @pytest.mark.cluster
 def test_redis_py_leaves_a_frozen_master_and_repeats_nothing_in_a_rolling_restart(combined, tmp_path):
     master = master_of(combined)
@@ -77,7 +78,6 @@ def test_all_libraries_repeat_nothing_in_a_rolling_restart_with_a_token(tmp_path
 
 
 @pytest.mark.cluster
-@pytest.mark.long
 @pytest.mark.parametrize("page", [*(pytest.param(page, marks=pytest.mark.nightly) for page in OTHERS), PYTHON])
 def test_the_first_program_of_a_page_prints_its_documented_output(page, combined, tmp_path):
     sources, start = PAGES[page]

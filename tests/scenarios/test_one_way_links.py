@@ -2,12 +2,15 @@
 
 from itertools import combinations, permutations
 
+import pytest
+
 from tests.raft.core.cluster import Cluster, elected
 
 LINKS = list(permutations("abc", 2))
 MATRICES = [cut for size in range(len(LINKS) + 1) for cut in combinations(LINKS, size)]
 
 
+@pytest.mark.long
 def test_no_combination_of_broken_links_causes_endless_elections() -> None:
     """For all 2^6 combinations, the term stays low during the cuts, and one leader commits writes after healing."""
     for cut in MATRICES:

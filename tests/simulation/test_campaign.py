@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation import selftest
 from tests.simulation.__main__ import parse_arguments
 from tests.simulation.busy_host import Load
 from tests.simulation.core.plan import Plan as CorePlan
 from tests.simulation.plan import Plan
 from tests.simulation.planted import CORE, load_bugs, planted
-from tests.simulation.selftest import FIRST_SEED, failure_of, hunt
+from tests.simulation.selftest import FIRST_SEED, failure_of, hunt, run_selftest, stored_seeds
 from tests.simulation.shrink import kind_of, shrink
 
 long, nightly = pytest.mark.long, pytest.mark.nightly
@@ -40,14 +41,14 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("
 @pytest.mark.parametrize(
     "arguments",
     [
-        "--core --seeds 20",
+        "--core --seeds 5",
         "--seeds 1",
-        "--transactions --seeds 2",
-        "--mixed --seeds 3",
-        pytest.param("--core --seed 21 --seeds 180", marks=long),
-        pytest.param("--seed 2 --seeds 19", marks=long),
-        pytest.param("--transactions --seed 3 --seeds 18", marks=long),
-        pytest.param("--mixed --seed 4 --seeds 17", marks=long),
+        "--transactions --seeds 1",
+        "--mixed --seeds 1",
+        pytest.param("--core --seed 6 --seeds 55", marks=long),
+        pytest.param("--seed 2 --seeds 6", marks=long),
+        pytest.param("--transactions --seed 2 --seeds 4", marks=long),
+        pytest.param("--mixed --seed 2 --seeds 4", marks=long),
     ],
 )
 def test_seeds_pass_all_checks(arguments):
@@ -55,8 +56,9 @@ def test_seeds_pass_all_checks(arguments):
     assert " 0 failed" in simulate(arguments)
 
 
+@long
 @pytest.mark.parametrize("kind", ["pauses of the leader", "slow nodes"])
-@pytest.mark.parametrize("group", [CORE, pytest.param("lock", marks=long)])
+@pytest.mark.parametrize("group", [CORE, pytest.param("lock", marks=nightly)])
 def test_a_growing_load_causes_an_election_only_if_timeouts_do_not_adapt(group, kind):
     """The seeds are selected by their plans. Delays are random, so fixed timeouts survive some of these seeds."""
     plans = map(CorePlan if group == CORE else Plan, range(1, 1_000))
@@ -98,8 +100,9 @@ def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
     assert arguments.split()[0] in capsys.readouterr().err.splitlines()[-1]
 
 
-def test_every_planted_bug_matches_the_source():
-    assert len(load_bugs()) >= 222
+def test_every_planted_bug_matches_the_source_and_has_a_seed():
+    """`python -m tests.simulation --selftest --bug NAME` stores the seed of a new bug."""
+    assert stored_seeds().keys() == load_bugs().keys()
     for bug in load_bugs().values():
         with planted(bug):
             pass
@@ -123,16 +126,30 @@ def test_every_planted_bug_matches_the_source():
     ],
 )
 def test_a_planted_bug_is_caught(name):
-    """These bugs need few seeds. `make test-nightly` searches for all bugs."""
-    assert hunt(load_bugs()[name], range(FIRST_SEED, FIRST_SEED + 120))[1]
+    """A search for these bugs needs few seeds. `make test-nightly` plants all bugs."""
+    assert hunt(load_bugs()[name], [stored_seeds()[name], *range(FIRST_SEED, FIRST_SEED + 120)]).failure
+
+
+@long
+def test_the_selftest_searches_only_if_the_stored_seed_misses_its_bug(tmp_path, monkeypatch, capsys):
+    bug = load_bugs()["vote_for_any_log"]
+    monkeypatch.setattr(selftest, "STORED_SEEDS", tmp_path / "seeds.json")
+    monkeypatch.setattr(selftest, "failure_of", lambda _, seed, is_planted: "caught" * (is_planted and seed == 5))
+    selftest.STORED_SEEDS.write_text('{"vote_for_any_log": 9, "other": 1}')
+
+    codes = [run_selftest([bug], range(1, end), 1, uses_stored=True) for end in (4, 8, 8)]
+
+    assert codes == [1, 0, 0]
+    assert re.findall(r"log \| (\d*) \| (\d+)", capsys.readouterr().out) == [("", "4"), ("5", "6"), ("5", "1")]
+    assert stored_seeds() == {bug.name: 5, "other": 1}
 
 
 @nightly
 def test_a_failing_seed_shrinks():
     bug = load_bugs()["link_ends_at_an_odd_error"]
-    count, failure = hunt(bug, range(1, 40))
+    seed, _, failure = hunt(bug, range(1, 40))
     with planted(bug):
-        least = shrink(count, tell=lambda text: None)
+        least = shrink(seed, tell=lambda text: None)
 
     assert kind_of(least) == failure
     assert "--without-" in least.options

@@ -17,6 +17,8 @@ from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import RedisClient
 from tests.simulation.plan import REDIS_PORT
 
+pytestmark = pytest.mark.long
+
 PUT = "/cache/put", {"key": "k", "val": 1}
 LARGE = "x" * 200_000
 #: With these settings, timeouts do not adapt. Only progress can then extend a request.

@@ -357,6 +357,7 @@ class Script:
         return frozenset(image.items())
 
 
+@pytest.mark.long
 def test_power_loss_produces_the_states_that_the_enumeration_allows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(power_loss, "TORN_STEP", 1)
     monkeypatch.setattr(power_loss, "PIECES_EXHAUSTIVE_MAX", 99)

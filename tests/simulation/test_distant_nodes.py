@@ -10,6 +10,8 @@ import pytest
 
 from mufakat_server.services.simulation.world import World, mufakat_world
 
+pytestmark = pytest.mark.long
+
 #: One-way delay between two nodes.
 ONE_WAY_US = 25_000
 

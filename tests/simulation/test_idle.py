@@ -9,6 +9,8 @@ from aiohttp import ClientRequest
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.simulation.test_sentinel import SETTINGS
 
+pytestmark = pytest.mark.long
+
 SECONDS = 10
 #: Callbacks that follow each other within this time count as one wake-up, such as a heartbeat and its replies.
 AWAKE_US = 2_000

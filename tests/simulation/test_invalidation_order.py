@@ -10,6 +10,8 @@ from mufakat_server.services.cache.replicated.tables.key_tags import key_tag
 from tests.simulation.test_one_writer import KEYS, post, roles, world
 from tests.simulation.test_redis_nodes import connect
 
+pytestmark = pytest.mark.long
+
 __all__ = ["world"]
 
 EACH = """

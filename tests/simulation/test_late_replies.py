@@ -51,6 +51,7 @@ def late_replies(world, commands, *, before=(), is_replaced=True):
     return world.run(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("commands", "reply"),
     [
@@ -70,6 +71,7 @@ def test_a_late_reply_delivers_its_data(world, commands, reply):
     assert late_replies(world, commands)[-1] == reply
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_replaced", [False, True])
 @pytest.mark.parametrize(
     ("commands", "reply"),
@@ -97,10 +99,12 @@ def test_a_late_script_does_not_return_the_fencing_token_of_a_lock_in_a_hash(wor
     assert late_replies(world, [script(f"{take} return {{-1, redis.call('incr', 'fence')}}")]) == [EXPIRED]
 
 
+@pytest.mark.long
 def test_plain_writes_do_not_hide_the_lock_of_a_transaction(world):
     assert late_replies(world, transaction(*[("SET", "x", 1)] * EXAMINED_MAX, TAKE))[-1][-2:] == ["OK", None]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("commands", "reply"), [(transaction(TAKE, POP), ["OK", b"job"]), ([TAKE], None)])
 def test_a_leader_of_log_version_9_gets_the_replies_of_its_release(world, monkeypatch, commands, reply):
     monkeypatch.setattr(lock_grants, "Expiring", lambda *fields: Expiring(*fields[:4]))

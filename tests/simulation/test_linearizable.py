@@ -80,6 +80,7 @@ def random_history(chance: random.Random) -> list[Operation]:
     return history
 
 
+@pytest.mark.long
 def test_checker_agrees_with_the_brute_force_checker() -> None:
     """The brute-force checker also confirms that each counterexample is contradictory and minimal."""
     chance, seen = random.Random("twin"), {True: 0, False: 0}

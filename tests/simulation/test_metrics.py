@@ -69,6 +69,7 @@ def world() -> Iterator[World]:
         yield world
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed (Debian: prometheus)")
 def test_promtool_accepts_the_metrics(world: World) -> None:
     """Names, units, types and help texts follow the Prometheus conventions."""
@@ -79,6 +80,7 @@ def test_promtool_accepts_the_metrics(world: World) -> None:
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
+@pytest.mark.long
 def test_openmetrics_has_the_same_metrics(world: World) -> None:
     """Prometheus prefers this format, and its parser is strict."""
     text, strict = world.run(scrape(world, "n2")), world.run(scrape(world, "n2", "?format=openmetrics"))
@@ -110,6 +112,7 @@ def test_scrape_can_select_queues_by_name(world: World) -> None:
     assert depth == {"mail": 0, 'odd "name" \\ é': 1, "other": 0}
 
 
+@pytest.mark.long
 def test_number_of_series_is_bounded() -> None:
     """The bound holds with 10,000 queues and with every possible status of every operation."""
     with mufakat_world(seed=5, nodes=1) as world:
@@ -134,6 +137,7 @@ def test_number_of_series_is_bounded() -> None:
     assert most < 50_000 and "at most 50,000" in page
 
 
+@pytest.mark.long
 def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:
     with mufakat_world(seed=4, groups=("lock",)) as world:
         leader = world.leader("lock")
@@ -156,6 +160,7 @@ def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:
     assert before["mufakat_peer_round_trip_seconds_count", away] > 0
 
 
+@pytest.mark.long
 def test_lag_of_a_killed_leader_is_the_number_of_entries_that_it_lacks() -> None:
     async def lags(node: str) -> tuple[float, int, int]:
         metric = told(await scrape(world, node))["mufakat_replication_lag_entries", "lock", old.name]

@@ -18,6 +18,8 @@ from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
 
+pytestmark = pytest.mark.long
+
 KEYS = [f"k{number}" for number in range(40)]
 COUNT_ALL = "for _, key in ipairs(KEYS) do redis.call('incr', key) end return redis.call('lpop', 'jobs')"
 

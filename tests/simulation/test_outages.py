@@ -10,6 +10,8 @@ from mufakat_server.services.cache.local import outages
 from tests.simulation.test_redis_nodes import connect
 from tests.simulation.test_redis_nodes import world as world
 
+pytestmark = pytest.mark.long
+
 DAY_US = 86_400_000_000
 
 

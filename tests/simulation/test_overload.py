@@ -3,8 +3,11 @@
 from typing import Any
 
 import aiohttp
+import pytest
 
 from mufakat_server.services.simulation.world import World, mufakat_world
+
+pytestmark = pytest.mark.long
 
 
 def pause_often(world: World, name: str, *, times: int, seconds: float, between: float) -> None:

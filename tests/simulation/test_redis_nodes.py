@@ -8,6 +8,8 @@ from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import RedisClient, said
 from tests.simulation.plan import REDIS_PORT
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def world():

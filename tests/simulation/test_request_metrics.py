@@ -13,6 +13,8 @@ from tests.simulation.test_metrics import scrape, told
 from tests.simulation.test_redis_nodes import connect
 from tests.simulation.test_sentinel import SETTINGS
 
+pytestmark = pytest.mark.long
+
 QUEUE = {"QueueUrl": "http://n1/000000000000/jobs"}
 
 

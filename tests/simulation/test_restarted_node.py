@@ -13,6 +13,8 @@ from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import RedisClient
 from tests.simulation.plan import REDIS_PORT
 
+pytestmark = pytest.mark.long
+
 QUEUE_URL = "http://x/000000000000/"
 SETTINGS = {"MUFAKAT_SNAPSHOT_ENTRIES": "20", "MUFAKAT_REDIS_PORT": str(REDIS_PORT)}
 #: Requests that need a log version above the initial one.

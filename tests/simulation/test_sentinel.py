@@ -15,6 +15,8 @@ from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
 from tests.simulation.test_world import ask as post
 
+pytestmark = pytest.mark.long
+
 NODES = ("n1", "n2", "n3")
 SETTINGS = {
     "MUFAKAT_REDIS_PORT": str(REDIS_PORT),

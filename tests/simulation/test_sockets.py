@@ -18,6 +18,8 @@ from mufakat_server.services.simulation.network import Network
 from mufakat_server.services.simulation.threads import SimulatedThreads
 from mufakat_server.services.simulation.transports import Sockets
 
+pytestmark = pytest.mark.long
+
 Case = Callable[[str], Awaitable[None]]
 CASES: list[Case] = []
 

@@ -18,6 +18,8 @@ from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_one_writer import roles, start_script, store_of, world
 from tests.simulation.test_redis_nodes import connect
 
+pytestmark = pytest.mark.long
+
 __all__ = ["world"]
 
 SETTINGS = {"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}

@@ -29,6 +29,7 @@ def client() -> Any:
     return runpy.run_path(str(PROGRAM))["Mufakat"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS)
 def test_each_request_is_executed_exactly_once(fault: str, client: Any) -> None:
     async def count(world: World) -> int:

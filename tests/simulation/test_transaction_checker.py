@@ -111,6 +111,7 @@ def random_history(random: Random) -> list[Transaction]:
     return [*history, final] if has_final_read else history
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [2_000, pytest.param(50_000, marks=pytest.mark.nightly)])
 def test_the_checker_agrees_with_a_search_of_all_orders(count):
     verdicts = Counter()

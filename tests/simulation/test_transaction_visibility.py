@@ -9,6 +9,8 @@ from tests.services.protocols.redis.tools import said
 from tests.simulation.test_redis_nodes import connect, wait_applied
 from tests.simulation.test_redis_nodes import world as world
 
+pytestmark = pytest.mark.long
+
 CHANGE = """
 redis.call('mset', 'x', 'new', 'y', 'new')
 redis.call('rpush', 'jobs', 'job')

@@ -45,6 +45,7 @@ def test_old_import_path_still_works() -> None:
     assert (earlier.mufakat_world, earlier.World, earlier.WorldFailed) == (mufakat_world, World, WorldFailed)
 
 
+@pytest.mark.long
 def test_acknowledged_write_survives_a_power_loss_of_all_nodes() -> None:
     with mufakat_world(seed=4, groups=("queue",)) as world:
         assert world.run(ask(f"{world.url('n1')}/queue/enq", {"key": "k", "value": "kept"}))["ok"]
@@ -56,6 +57,7 @@ def test_acknowledged_write_survives_a_power_loss_of_all_nodes() -> None:
         assert told["payload"]["value"] == "kept"
 
 
+@pytest.mark.long
 def test_partitioned_node_is_not_ready_until_it_reconnects() -> None:
     with mufakat_world(seed=5, groups=("lock",)) as world:
         world.isolate("n1")
@@ -66,6 +68,7 @@ def test_partitioned_node_is_not_ready_until_it_reconnects() -> None:
         assert status(world, "/readyz") == 200
 
 
+@pytest.mark.long
 def test_new_node_joins_and_node_with_a_lost_disk_rejoins() -> None:
     with mufakat_world(seed=9, groups=("lock",)) as world:
         node = world.add_node()
@@ -82,6 +85,7 @@ def test_new_node_joins_and_node_with_a_lost_disk_rejoins() -> None:
         assert acquire(world, "n2")["ok"]
 
 
+@pytest.mark.long
 def test_node_started_on_a_hung_disk_serves_once_the_disk_resumes() -> None:
     """During startup, the node reads the disk directly on its event loop."""
     with mufakat_world(seed=10, groups=("lock",)) as world:
@@ -175,6 +179,7 @@ def test_run_and_until_fail_at_their_deadline() -> None:
             world.until(lambda: False, 1, "never")
 
 
+@pytest.mark.long
 def test_the_same_seed_gives_the_same_run() -> None:
     digests = set()
     for _ in range(2):

@@ -12,6 +12,8 @@ from tests.chaos.clients.proxies import PROXIES
 from tests.chaos.clients.sqs_clients import SDKS, audit, build_sqs, sqs_clients
 from tests.sqs_clients.work import settings_for
 
+pytestmark = pytest.mark.long
+
 
 def failures(results: list[Result]) -> list[Result]:
     """Unlike a Redis command, a resent message must be enqueued once after any fault."""
@@ -19,7 +21,6 @@ def failures(results: list[Result]) -> list[Result]:
 
 
 @pytest.mark.cluster
-@pytest.mark.long
 def test_both_proxies_leave_a_frozen_leader(combined, tmp_path):
     with sqs_clients(combined, tmp_path, [f"SQS Python, {proxy}" for proxy in PROXIES]) as clients:
         results = list(measure(combined, clients, "frozen", [combined.leader("queue")]))

@@ -203,6 +203,7 @@ SESSIONS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("session", SESSIONS)
 def test_session_prints_the_expected_output(cli, session):
     name = f"session-{[*SESSIONS].index(session)}"
@@ -221,6 +222,7 @@ def test_session_prints_the_expected_output(cli, session):
         known |= told.groupdict()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("output", [">/dev/full", pytest.param(">&-", marks=pytest.mark.nightly)])
 def test_lock_is_released_if_its_token_cannot_be_printed(node, cli, key, output):
     done = shell(node, f"PYTHONUNBUFFERED= mufakat lock acquire '{key}' {output}")
@@ -238,6 +240,7 @@ async def test_lock_with_only_waiters_is_not_shown_as_free():
     assert "waits  ada" in shown.stdout
 
 
+@pytest.mark.long
 async def test_ctrl_c_during_the_grant_releases_the_lock():
     """The token was never printed, so the user could not release the lock."""
     command: list[asyncio.subprocess.Process] = []
@@ -275,6 +278,7 @@ def test_wait_for_graph_is_shown_as_a_tree():
     assert [*first, "another owner holds C", "1. eve waits for it"] == told
 
 
+@pytest.mark.long
 def test_message_is_not_acknowledged_if_it_cannot_be_printed(node, cli, key):
     printed(cli("queue", "send", key, "x"))
     reader, writer = os.pipe()
@@ -323,6 +327,7 @@ def test_ctrl_c_at_a_confirmation_prompt_exits_with_130(node, cli, key):
 # Input and output values
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("given", "stored"),
     [
@@ -571,6 +576,7 @@ def test_missing_cluster_address_gives_instructions(tmp_path, command, code):
     assert all(each in lost.stderr for each in ("`mufakat up`", "--node", "MUFAKAT_NODES"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["lock list", "queue run --idle 0.05 q -- cat"])
 def test_unreachable_cluster_gives_a_one_line_error(monkeypatch, nowhere, command):
     # The first connection attempt must fail within this time, even if the test process pauses.
@@ -624,6 +630,7 @@ def test_mistyped_command_gets_a_suggestion(arguments, meant):
     assert refused.stderr.endswith(f"No such command '{arguments[-1]}'. Did you mean {meant}?\n")
 
 
+@pytest.mark.long
 def test_help_and_completion_do_not_import_the_library():
     """The library imports aiohttp, which is slow to load."""
     program = (
@@ -636,6 +643,7 @@ def test_help_and_completion_do_not_import_the_library():
         assert subprocess.check_output([sys.executable, "-c", program, *arguments], text=True).endswith("\nset()\n")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "shell", ["bash", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("zsh", "fish", "powershell"))]
 )
@@ -684,6 +692,7 @@ def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
     assert (0, re.findall("# -> (.+)$", script, re.MULTILINE)) == (done.returncode, done.stdout.splitlines()), done
 
 
+@pytest.mark.long
 def test_cron_job_on_several_hosts_runs_once(node):
     """Uses the crontab line of docs/locks.md. Each host finishes before the next host starts."""
     (line,) = code_blocks("locks.md", "text")

@@ -203,6 +203,7 @@ async def test_other_node_at_a_members_address_is_detected():
     assert isinstance(answers["n"], dict)
 
 
+@pytest.mark.long
 def test_doctor_exits_with_1_if_it_finds_a_problem(cli):
     done = cli("doctor", "--json")
 

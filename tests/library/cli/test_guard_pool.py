@@ -9,6 +9,8 @@ import pytest
 from mufakat_cli.guard.guarded import Guarded
 from mufakat_cli.guard.pool import GuardPool
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 async def run(capfd):

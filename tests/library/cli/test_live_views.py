@@ -6,6 +6,8 @@ import signal
 import subprocess
 from typing import Any
 
+import pytest
+
 from mufakat_cli.elections import render_election
 from mufakat_cli.output import console
 from mufakat_cli.site import NoResponse
@@ -91,6 +93,7 @@ def test_live_views_print_once_without_a_terminal(cli):
     assert "node1  leader" in watched.stdout and "REQUESTS/S" in loaded.stdout
 
 
+@pytest.mark.long
 def test_ctrl_c_restores_the_terminal(node):
     command = (MUFAKAT, "watch", "--node", node)
     ours, theirs = pty.openpty()

@@ -18,7 +18,7 @@ from mufakat_cli.lock import running as commands
 from tests.cluster.tools import wait_until
 from tests.library.adapters import MUFAKAT
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment")]
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
 
 #: The CLI with a shorter grace period between a lost lock and SIGKILL.
 IMPATIENT = (
@@ -141,7 +141,6 @@ def test_lost_lock_ends_the_command_and_its_children():
     wait_until(lambda: is_gone(step))
 
 
-@pytest.mark.long
 def test_command_that_ignores_sigterm_is_killed():
     stubborn = 'trap "echo no" TERM; echo ready; while :; do sleep 0.01; done'
     with running("--ttl", "1", "e", "--", "sh", "-c", stubborn, program=IMPATIENT) as process:
@@ -166,7 +165,6 @@ def test_signals_are_forwarded_to_the_command(number):
         assert (5, "told\n") == ended(process)[:2]
 
 
-@pytest.mark.long
 def test_a_signal_ends_the_wait_for_a_lock():
     """The waiter is removed, so the lock is not granted later."""
     with running("g", "--", "sh", "-c", "echo; cat") as first:
@@ -179,7 +177,6 @@ def test_a_signal_ends_the_wait_for_a_lock():
         assert [] == ask("status", "g")["waiters"]
 
 
-@pytest.mark.long
 def test_ctrl_c_reaches_a_command_once():
     """The terminal signals both processes. Many programs abort their graceful shutdown on a second SIGINT."""
     with running("h", "--", sys.executable, "-c", INTERRUPTED, program=AT_A_TERMINAL) as process:

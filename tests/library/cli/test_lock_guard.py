@@ -26,6 +26,7 @@ from tests.library.cli.test_lock_command import (
 )
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.cluster,
     pytest.mark.usefixtures("node_in_environment"),
     pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper"),
@@ -100,7 +101,6 @@ def test_lock_run_ends_the_command_if_the_guard_is_killed(key):
         assert started.has_ended()
 
 
-@pytest.mark.long
 def test_the_kernel_ends_the_command_if_lock_run_and_the_guard_are_killed(key):
     with running(key, "--", "sh", "-c", "echo $PPID $$; exec sleep 60") as process:
         its_guard, command = map(int, line(process).split())
@@ -111,7 +111,6 @@ def test_the_kernel_ends_the_command_if_lock_run_and_the_guard_are_killed(key):
         wait_until(lambda: is_gone(command))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("end", "code"), [("lost", 123), ("killed", -9)])
 def test_children_that_survive_a_signal_are_killed_when_the_lock_ends(end, code):
     """The SIGTERM of `timeout` ends a shell script, but not a step of it that ignores the signal."""
@@ -178,7 +177,6 @@ def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(key):
         assert 0 == process.wait(30)
 
 
-@pytest.mark.long
 def test_the_command_ends_with_the_lock_while_lock_run_is_stopped(key):
     """Ctrl-Z stops only `lock run` if the job was started in the background and then resumed with `fg`."""
     with family("--ttl", "2", key) as started:

@@ -19,7 +19,7 @@ import mufakat.sync
 from tests.cluster.tools import ROOT, wait_until
 from tests.released.checkout import check_out
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment")]
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
 
 LIBRARY = Path("clients", "python")
 #: The releases that have `lock run` and `queue run`.
@@ -113,7 +113,6 @@ def test_queue_run_starts_further_commands(clone_and_change, mk, name):
         assert next_line(process) == "second\n"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("line", ["lock acquire --wait 60 {}", "lock run --once day {} -- echo ran"])
 def test_other_waits_for_a_lock_end_without_their_files(line, tmp_path, mk, name):
     clone, held = Clone(tmp_path / "clone"), mk.lock(name).acquire()
@@ -126,7 +125,6 @@ def test_other_waits_for_a_lock_end_without_their_files(line, tmp_path, mk, name
         assert (1, 0) == (len(process.communicate(timeout=60)[0].splitlines()), process.returncode)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("line", ["watch --json", "top --json", "cache watch {} --json"])
 def test_live_views_continue_without_their_files(line, tmp_path, mk, name):
     clone = Clone(tmp_path / "clone")

@@ -96,6 +96,7 @@ CALLS = {
 }  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", CALLS)
 def test_each_call_runs_or_skips_the_job(call, case):
     once, calls = CALLS[case]
@@ -114,6 +115,7 @@ def test_hosts_with_clock_skew_at_midnight_run_the_job_once_per_night(call):
     assert [1, 1, 1] == [[*map(call, night)].count("ran") for night in nights]
 
 
+@pytest.mark.long
 def test_frequent_calls_run_the_job_once_a_day_without_drift_or_output(call):
     moments = [f"{local('03-01 23:00') + timedelta(hours=hours):%m-%d %H:%M}" for hours in range(50)]
 
@@ -176,6 +178,7 @@ def test_acquire_counts_an_early_call_for_the_next_date(invoke, key):
     assert "done for 2027-03-03" in invoke("03-03 00:05", "acquire", key, "--period", "day").output
 
 
+@pytest.mark.long
 def test_late_call_is_detected_for_a_key_of_maximum_length(invoke):
     words = ("run", "--once", "day", "k" * 256, "--", "true")
 
@@ -228,6 +231,7 @@ STARTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 5))])
 @pytest.mark.parametrize("machines", [1, 2, 3])
 @pytest.mark.parametrize("unit", UNITS)
@@ -246,6 +250,7 @@ async def test_polling_crontab_runs_the_job_at_the_start_of_each_period(unit, mi
     assert starts == [moment for moment in moments if await locks.call(moment, unit)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hour", [0, 1, 2, 11.5, 21.5, 22.9])
 async def test_timer_that_stays_within_one_date_runs_the_job_at_its_first_call(hour):
     locks, random = Locks(), Random(1)

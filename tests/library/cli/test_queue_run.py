@@ -16,6 +16,8 @@ from tests.library.adapters import MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
 from tests.library.test_queue_settings import due_in_s
 
+pytestmark = pytest.mark.long
+
 
 def test_a_command_is_run_for_each_message(node, key):
     """A message is redelivered later if its command fails."""
@@ -109,7 +111,6 @@ async def test_commands_and_their_children_end_with_a_killed_worker(node, other,
         assert b"" == await worker.stdout.read()
 
 
-@pytest.mark.long
 async def test_killed_guard_ends_only_its_own_command(node, other, key):
     queue = other.queue(key)
     await queue.configure(max_deliveries=1)
@@ -127,7 +128,6 @@ async def test_killed_guard_ends_only_its_own_command(node, other, key):
         assert b"second stopped\n" == await worker.stdout.read()
 
 
-@pytest.mark.long
 async def test_worker_exits_if_its_command_cannot_be_executed(node, other, key, tmp_path):
     script = tmp_path / "job"
     script.write_text("#!/no/such/interpreter\n")
@@ -166,7 +166,6 @@ async def test_worker_can_follow_the_backoff_of_the_queue(node, other, key):
     assert 100 < await due_in_s(other.queue(key), "delayed")
 
 
-@pytest.mark.long
 async def test_command_of_a_suspended_worker_is_stopped_and_not_acknowledged(node, other, key):
     queue = other.queue(key)
     await queue.configure(visibility=3, max_deliveries=1)

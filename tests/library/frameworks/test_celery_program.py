@@ -20,7 +20,7 @@ from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from tests.cluster.tools import Cluster
 from tests.library.adapters import Process, addresses_of
 from tests.library.brokers import BROKERS, redis_server, url_of
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 pytestmark = pytest.mark.cluster
 

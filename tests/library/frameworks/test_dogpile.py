@@ -22,6 +22,8 @@ from tests.cluster.tools import wait_until
 from tests.library.adapters import Process, program, run
 from tests.library.scripted import NO_LEADER, scripted
 
+pytestmark = pytest.mark.long
+
 #: The documented limit is one second. The rest is a margin for busy hosts.
 SOON_SECONDS = 3.0
 
@@ -138,7 +140,6 @@ def freezable() -> Iterator[mufakat.testing.Cluster]:
 
 
 @pytest.mark.cluster
-@pytest.mark.long
 def test_region_computes_values_while_the_cluster_is_unavailable(freezable, caplog):
     """Regression: each call raised after 10 s, and a mutex waited for an hour."""
     cached = region(freezable.addresses[0])
@@ -265,7 +266,6 @@ def test_callers_do_not_wait_for_a_value_that_cannot_be_stored(node):
         assert {b"x" * 900_000} == {each.result() for each in found}
 
 
-@pytest.mark.long
 async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
     """The lock service may run on separate nodes."""
     async with scripted(

@@ -100,12 +100,14 @@ message.ack()
 """
 
 
+@pytest.mark.long
 def test_forked_child_does_not_requeue_the_messages_of_its_parent(url, key):
     command = [sys.executable, "-c", FORKS, url, key]
 
     assert "1\n" == subprocess.run(command, timeout=30, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("queues", "prefetch"), [(1, 2), (2, 1), (2, 3), (12, 4)])
 def test_prefetch_limit_applies_across_all_queues(url, key, mk, queues, prefetch):
     """Regression: excess messages were requeued, and became dead letters after 20 deliveries without ever running."""
@@ -128,6 +130,7 @@ def test_prefetch_limit_applies_across_all_queues(url, key, mk, queues, prefetch
     assert 6 * queues == total("delivered_total")
 
 
+@pytest.mark.long
 def test_every_queue_is_served_promptly_with_a_prefetch_of_one(url, key):
     """Empty queues are polled in round-robin order."""
     consumed = queues_of(key, 3)
@@ -198,6 +201,7 @@ def test_the_eta_of_a_task_is_sent_as_a_date(app, monkeypatch):
     assert [(each["at"], each["delay"]) for each in sent] == [(eta, 0), (None, 0)]
 
 
+@pytest.mark.long
 def test_purge_deletes_delayed_tasks(app, key, mk):
     app.send_task("some")
     app.send_task("some", countdown=3_600)
@@ -207,6 +211,7 @@ def test_purge_deletes_delayed_tasks(app, key, mk):
     assert (0, 0) == (mk.queue(key).stats()["ready"], mk.queue(key).stats()["delayed"])
 
 
+@pytest.mark.long
 def test_anonymous_queue_creates_no_queue_in_the_cluster(url, mk, monkeypatch):
     """An anonymous queue must not outlive its program, even after a crash. Senders know it from `reply_to`."""
     monkeypatch.setattr(transient, "PAGE_MAX", 2)

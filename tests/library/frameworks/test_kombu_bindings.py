@@ -133,6 +133,7 @@ def test_exchange_name_need_not_be_a_valid_queue_name(url, name, suffix):
     assert ([name], []) == (bound_to(url, name + suffix), bound_to(url, name))
 
 
+@pytest.mark.long
 def test_queue_can_be_bound_to_an_exchange_of_another_program(url, name):
     with Connection(url) as first, Connection(url) as second:
         declared(first, Queue(f"{name}-1", Exchange(name, "topic"), "a"))
@@ -201,6 +202,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.long
 def test_temporary_bindings_of_a_crashed_program_expire(url, name, mk, skip_time):
     subprocess.run([sys.executable, "-c", CRASHES, url, name], timeout=30, check=True)
     publish(url, name, "k")
@@ -245,6 +247,7 @@ def test_renewal_does_not_restore_a_binding_that_another_program_removed(url, na
         assert [f"{name}-kept"] == bound_to(url, name)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("frequent_checks")
 def test_new_exchange_sweeps_the_unused_bindings_of_other_exchanges(url, name, mk, skip_time):
     """Otherwise each `SimpleQueue` with a generated name would use up one of the cluster's queues forever."""
@@ -271,6 +274,7 @@ def test_new_exchange_sweeps_the_unused_bindings_of_other_exchanges(url, name, m
 # Limits
 
 
+@pytest.mark.long
 def test_large_exchange_continues_on_further_pages(url, name, mk):
     """The labels of these bindings exceed the node's limit for one queue."""
     keys = [f"{number}-{'k' * 5_000}" for number in range(45)]

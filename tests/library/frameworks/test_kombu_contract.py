@@ -14,6 +14,7 @@ import pytest
 from kombu import Connection, Consumer, Exchange, Message, Queue, binding
 from kombu.exceptions import ChannelError
 from kombu.transport.virtual.base import UndeliverableWarning
+from kombu.transport.virtual.exchange import TopicExchange
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from tests.cluster.tools import wait_until
@@ -131,6 +132,8 @@ def test_next_message_uses_a_new_binding_of_a_program_that_has_exited(url, one, 
     ids=str,
 )
 def test_topic_exchange_sends_one_copy_if_any_pattern_matches(one, two, name, patterns, expected):
+    if "a.*" in patterns and TopicExchange.wildcards["*"].startswith(".*"):
+        pytest.skip("in this old version of kombu, `*` matches several words")
     topic = Exchange(name, "topic")
     queue = declared(one, Queue(name, [binding(topic, pattern) for pattern in patterns]))
 
@@ -419,6 +422,7 @@ def test_recover_redelivers_the_unacknowledged_messages(one, queue):
         one.default_channel.basic_recover(requeue=False)
 
 
+@pytest.mark.long
 def test_prefetch_limits_the_unacknowledged_messages(one, two, queue):
     send(one, queue, *range(6))
     messages: list[Message] = []

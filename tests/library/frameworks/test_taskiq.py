@@ -87,6 +87,7 @@ async def test_task_of_a_stopped_worker_is_completed_by_another_worker(
             assert other == (await task.wait_result(timeout=10)).return_value
 
 
+@pytest.mark.long
 async def test_labels_set_the_delay_and_priority_of_a_task(broker):
     for name, labels in {"late": {"delay": 0.3}, "low": {}, "high": {"priority": 9}}.items():
         await AsyncKicker[[], None](name, broker, labels).kiq()

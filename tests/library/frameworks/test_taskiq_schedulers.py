@@ -24,6 +24,8 @@ from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.helpers import eventually
 from tests.library.adapters import Process
 
+pytestmark = pytest.mark.long
+
 MIDNIGHT = datetime(2026, 3, 2, tzinfo=UTC)
 EACH_MINUTE = {"cron": "* * * * *"}
 NEEDS_INTERVALS = pytest.mark.skipif("interval" not in ScheduledTask.model_fields, reason="taskiq 0.11")

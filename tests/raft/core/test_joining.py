@@ -100,6 +100,7 @@ def test_only_an_empty_node_is_admitted(disk) -> None:
 # Randomized tests
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seeds", [range(1, 31), pytest.param(range(31, 301), marks=pytest.mark.nightly)], ids=str)
 def test_random_walks_with_wiped_disks_lose_no_entry_and_recover(seeds) -> None:
     """Each term has at most one leader, and committed entries never change (docs/membership.md)."""

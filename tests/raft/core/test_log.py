@@ -129,6 +129,7 @@ def test_a_log_can_be_compacted_or_restored_to_its_very_end() -> None:
     assert (log.commit_index, log.applied_index, log.durable_index) == (9, 9, 0)
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 9), st.integers(0, 300)), max_size=40))
 @settings(max_examples=100)
 def test_byte_counts_match_a_recount_after_any_append_truncation_or_compaction(steps) -> None:

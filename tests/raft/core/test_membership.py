@@ -260,6 +260,7 @@ def test_a_server_whose_removal_is_not_committed_still_campaigns(began) -> None:
     assert [request.to for request in node.sent(RequestVote)] == ["b"]
 
 
+@pytest.mark.long
 def test_a_leader_can_be_elected_in_the_middle_of_a_change() -> None:
     """Thesis 4.2.4. The leader crashes at each step of the change."""
     for steps in range(8):

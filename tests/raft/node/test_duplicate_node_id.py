@@ -71,6 +71,7 @@ async def test_another_process_at_the_nodes_address_is_logged(name, said):
         assert await logged_by_looking(at(client.port, identity, node=name, boot="second")) == said
 
 
+@pytest.mark.long
 async def test_two_nodes_with_the_same_settings_log_the_conflict_and_readyz_reports_it(tmp_path):
     """Otherwise the duplicate looks like a replaced disk, and an operator might remove the correct node."""
     port = free_node_port()

@@ -113,6 +113,7 @@ async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another
     assert other.under_way == QUOTA
 
 
+@pytest.mark.long
 async def test_busy_client_with_slow_commands_still_counts_as_busy(here, monkeypatch):
     monkeypatch.setattr(flow_control, "ACTIVITY_SECONDS", 0.001)
     one, other = asking(here), asking(here)
@@ -204,6 +205,7 @@ async def under_way(served: Queues, expected: int) -> int:
     return count
 
 
+@pytest.mark.long
 async def test_busy_stream_leaves_capacity_for_http_clients():
     async with queues() as served:
         alone = await under_way(served, QUOTA)

@@ -102,6 +102,7 @@ def test_inconsistent_limits_are_rejected_at_startup():
         check_limits(CoreConfig(id="a", append_bytes_max=MESSAGE_BYTES_MAX))
 
 
+@pytest.mark.long
 async def test_command_of_the_maximum_size_is_committed_and_a_larger_one_is_rejected(group, follower):
     with pytest.raises(TooLarge):
         await follower.propose(bytes(COMMAND_BYTES_MAX + 1))

@@ -64,6 +64,7 @@ async def read_after_jump(world, jump_ms):
     return await reader("GET", "k"), len(pauses)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "jump_ms", "pauses"),
     [
@@ -87,6 +88,7 @@ def test_cut_off_follower_serves_no_old_value_after_a_jump_of_the_leaders_clock(
         assert (str(reply).split()[0], noticed, world.failures) == ("LOADING", pauses, [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_key_reported_missing_after_a_clock_jump_is_not_served_by_another_node(world, is_leader):
     leader = world.leader("cache")

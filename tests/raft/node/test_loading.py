@@ -59,6 +59,7 @@ class GatedGroup(Group):
             self.start(id)
 
 
+@pytest.mark.long
 async def test_loading_nodes_elect_a_leader_and_report_their_progress_until_they_can_serve():
     async with GatedGroup(leader_wait_ms=100) as group:
         await group.restart_behind_gate(*group.ids)
@@ -132,6 +133,7 @@ async def test_node_is_ready_only_after_applying_all_entries_committed_before_it
         await group.all_bound()
 
 
+@pytest.mark.long
 async def test_the_replay_of_a_log_shows_its_progress():
     async with SlowGroup("a") as group:
         node = await group.found()

@@ -50,6 +50,7 @@ async def beat(link: PeerLink) -> None:
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.long
 async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch):
     """Pings detect a silent peer on every operating system."""
     monkeypatch.setattr(stream_module, "PING_SECONDS", 0.2)

@@ -43,6 +43,7 @@ def has_all(node: RaftNode, leader: RaftNode) -> bool:
     return node.machine.commands == leader.machine.commands
 
 
+@pytest.mark.long
 async def test_transfer_ends_if_the_replies_show_no_progress(group, lagging):
     deliver = group.network.deliver_chunk = AsyncMock(return_value=SnapshotChunkReply(0))
     group.start(lagging)
@@ -54,6 +55,7 @@ async def test_transfer_ends_if_the_replies_show_no_progress(group, lagging):
     assert deliver.call_count <= 10 * (transfer.SETBACKS_MAX + 1)
 
 
+@pytest.mark.long
 async def test_follower_with_a_full_disk_reports_it_and_the_leader_backs_off(group, leader, lagging):
     deliver = group.network.deliver_chunk = AsyncMock(wraps=group.network.deliver_chunk)
     returned = group.start(lagging)
@@ -71,6 +73,7 @@ async def test_follower_with_a_full_disk_reports_it_and_the_leader_backs_off(gro
     assert not group.fatal
 
 
+@pytest.mark.long
 async def test_node_that_is_far_behind_is_not_ready_and_catches_up_with_one_snapshot(group, leader, lagging):
     """The follower has applied all of its own entries, so only the leader's commit index shows its lag. The leader
     must keep the entries after the transferred snapshot, even while it takes newer snapshots."""

@@ -124,6 +124,7 @@ def cache() -> Alone:
     return replica
 
 
+@pytest.mark.long
 def test_messages_that_expire_together_are_removed_over_several_turns():
     queue = alone(QueueMachine)
     for _ in range(0, COUNT, 1_000):
@@ -136,6 +137,7 @@ def test_messages_that_expire_together_are_removed_over_several_turns():
     assert max(ended) <= ENTRY_WORK_MAX
 
 
+@pytest.mark.long
 def test_large_tag_is_swept_over_several_turns_during_a_batch_of_writes(cache):
     """Regression: each write sweeps some cache lines, and the whole batch used to run in one turn."""
     for start in range(0, COUNT, 1_000):

@@ -35,6 +35,7 @@ def test_backup_round_trips_with_its_origin(path: Path) -> None:
     assert list(backup_chunks(path)) == CHUNKS
 
 
+@pytest.mark.long
 def test_truncated_or_modified_backup_is_rejected(path: Path) -> None:
     """Known bug 59. An interrupted download must not be accepted as a backup."""
     whole = path.read_bytes()

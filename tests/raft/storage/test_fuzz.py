@@ -90,6 +90,7 @@ def open_or_refuse(files: MemoryFiles) -> Recovered | None:
     return recovered
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [segment_name(1), segment_name(2), snapshot_name(meta(4))])
 @pytest.mark.parametrize(
     ("spoil", "seeds"),

@@ -130,6 +130,7 @@ def test_full_disk_at_any_operation_loses_nothing_once_there_is_space(work: Work
     assert reported > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
 def test_disk_that_stays_full_keeps_all_acknowledged_data(work: Work) -> None:
     """The disk fills permanently at some operation. Then the process is killed or the power fails."""

@@ -52,6 +52,7 @@ def test_every_power_loss_recovers_all_acknowledged_data(work: Work) -> None:
         assert 0 < counts.kept_unacknowledged < counts.states
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("work", "omitted"),
     [

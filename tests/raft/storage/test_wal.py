@@ -150,6 +150,7 @@ def test_the_directory_is_private_and_locked_within_the_process(tmp_path: Path) 
     assert {0o600} == {stat.S_IMODE(path.stat().st_mode) for path in directory.iterdir()}
 
 
+@pytest.mark.long
 def test_second_process_is_rejected_until_the_first_dies(tmp_path: Path) -> None:
     """Known bug 64. SIGKILL must free the directory: the lock belongs to the process."""
     script = (

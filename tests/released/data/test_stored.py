@@ -15,8 +15,10 @@ from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World, open_world
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
+from tests.released import NEWEST
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
 from tests.released.data.store import GROUPS, NODES, picture
+from tests.tiers import long_unless
 
 STORED = sorted(ROOT.glob("*.tar.xz"))
 #: Fields that a restart resets, or that only describe the location of cached copies.
@@ -29,7 +31,10 @@ SLACK_S = 60
 Folder = tuple[Path, dict[str, Any]]
 
 
-@pytest.fixture(params=STORED, ids=lambda path: path.name.removesuffix(".tar.xz"))
+@pytest.fixture(
+    params=[pytest.param(path, marks=long_unless(path.name.startswith(NEWEST))) for path in STORED],
+    ids=lambda path: path.name.removesuffix(".tar.xz"),
+)
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Folder:
     """The directory of an extracted archive, and the API responses that the release recorded."""
     return tmp_path, unpacked(request.param, tmp_path)

@@ -80,6 +80,7 @@ def logging_as_before() -> Iterator[None]:
     root.handlers[:] = handlers
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", ALONE, ids=name_of)
 def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
     with simulated_cluster() as nodes:
@@ -101,6 +102,7 @@ def test_program_on_real_nodes_gets_recorded_results(program: ModuleType, make_s
     compare(program, play(program, make_shell()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES)
 def test_public_interface_of_each_release_still_exists(release: str) -> None:
     then = dict(read(FOLDER / release / "lists.json"))

@@ -52,6 +52,7 @@ def test_later_changes_do_not_affect_a_snapshot():
     assert (restored(items).get("a"), restored(items).get("b")) == ((1, b"x"), None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1_000, 40_000])
 def test_the_counted_size_covers_the_real_memory(count):
     tracemalloc.start()

@@ -12,6 +12,8 @@ from mufakat_server.services.base.node import data_watch
 from tests.helpers import eventually, serving
 from tests.services.operations.test_maintenance import node_app, ready, ready_node
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(autouse=True)
 def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:

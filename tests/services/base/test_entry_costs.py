@@ -8,10 +8,11 @@ from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.replicated import wait_lists
 from mufakat_server.services.operations.catalogue import SERVICES
 
+pytestmark = pytest.mark.long
+
 COUNTED = [case for case in CASES if case.is_counted]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("case", [case for case in COUNTED if not case.is_slow], ids=lambda case: case.what)
 def test_the_most_expensive_entry_is_bounded(case):
     """The cost is counted in instructions, which makes it deterministic."""
@@ -33,7 +34,6 @@ def test_each_command_has_a_case():
     assert commands.isdisjoint({SetLimits, RaiseVersion})
 
 
-@pytest.mark.long
 def test_a_missing_bound_is_detected(monkeypatch):
     """Planted bug: a single entry processes the whole wait list of a lock."""
     monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1 << 60)

@@ -46,6 +46,7 @@ def outside() -> Environment:
     )
 
 
+@pytest.mark.long
 async def test_repair_uses_the_injected_file_system(tmp_path, outside):
     settings, files = settings_of(tmp_path), outside.files
     async with serving(create_app(settings, outside)) as client:
@@ -81,6 +82,7 @@ async def test_the_same_seed_gives_the_same_ids_and_random_state(tmp_path, outsi
     assert not any(one == two for one, two in zip(first, other, strict=True))
 
 
+@pytest.mark.long
 async def test_group_identities_and_backups_use_the_injected_wall_clock(tmp_path, outside):
     async with serving(create_app(settings_of(tmp_path, groups="lock"), outside)) as client:
         await ready(client)

@@ -102,6 +102,7 @@ def last_line(log: str) -> dict[str, str]:
     return json.loads(log.splitlines()[-1])
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_a_node_reports_the_port_that_is_in_use(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -129,6 +130,7 @@ def test_an_unwritable_log_file_gives_a_short_error(tmp_path):
     assert last["error"] == f"{log}: No such file or directory"
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_the_last_log_line_gives_the_reason_for_the_exit(tmp_path):
     (tmp_path / "data").touch()

@@ -9,6 +9,8 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from tests.services.cluster import serving_cluster
 
+pytestmark = pytest.mark.long
+
 MINUTE_MS = 60_000
 CHANGES = [
     each

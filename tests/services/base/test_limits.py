@@ -24,6 +24,7 @@ def set_to(**limits: int | None) -> SetLimits:
     return SetLimits(tuple(limits.items()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 6))])
 def test_a_restored_replica_behaves_the_same_under_random_limit_changes(seed):
     """Sets valid limits at random log positions, far above and far below the usage. No command may raise, both

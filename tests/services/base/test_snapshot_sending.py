@@ -1,10 +1,14 @@
 """Tests that a follower behind the compacted log receives a snapshot, even if it fails during the transfer."""
 
 
+import pytest
+
 from mufakat_server.raft.core.progress import ProgressState
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.operations.test_history import ask
 from tests.simulation.plan import SMALL_SNAPSHOTS
+
+pytestmark = pytest.mark.long
 
 
 def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly():

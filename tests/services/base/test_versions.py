@@ -127,6 +127,7 @@ def write_raised(directory: Path, *, snapshot: bool) -> None:
     storage.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path, snapshot):
     """The node serves its other groups, names the required release, and keeps the data even if asked to repair."""

@@ -24,6 +24,8 @@ from mufakat_server.services.cache.replicated.commands import Delete, Fill, Incr
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES
 
+pytestmark = pytest.mark.long
+
 KEYS = ("a", "b", "c")
 TAGS = ("t", "u")
 STEPS = 120

@@ -8,6 +8,7 @@ import pytest
 from mufakat_server.services.cache.replicated import collection, collection_leaves
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.protocols.redis.staging.drafts import MERGED_MAX, Draft
+from tests.tiers import seeds
 
 
 @pytest.fixture(autouse=True)
@@ -30,7 +31,7 @@ def elements_of(value):
     return list(zip(*value.read(0, value.count), strict=True))
 
 
-@pytest.mark.parametrize("seed", range(5))
+@seeds(2, nightly=3)
 def test_splices_and_reads_match_a_list_and_leave_older_versions_unchanged(seed):
     random, value, model, versions = Random(seed), Collection("list"), [], []
     for _ in range(300):
@@ -60,7 +61,7 @@ def checked_height(node):
     return height + 1
 
 
-@pytest.mark.parametrize("seed", range(6))
+@seeds(2, nightly=4)
 def test_many_splices_at_once_match_a_list(seed, monkeypatch):
     if seed % 2:
         monkeypatch.undo()
@@ -141,6 +142,7 @@ def test_the_merged_splices_of_a_draft_give_the_same_collection(seed):
         base = base.splice(8, base.count, [], [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("step", "is_rewritten"), [(0, False), (2, True)], ids=["at the start", "scattered"])
 def test_many_insertions_become_a_few_splices_of_bounded_size(step, is_rewritten):
     value = Collection("list").splice(0, 0, [b""] * 1100, [b"old"] * 1100)

@@ -46,6 +46,7 @@ async def test_bounded_requests_together_find_the_same_keys_as_sorting(redis, mo
     assert [(page["scanned"], len(page["largest"])) for page in pages] == [(30, 5), (30, 5), (30, 5), (10, 5)]
 
 
+@pytest.mark.long
 async def test_slow_log_has_the_commands_of_one_node_as_text(redis):
     client = await redis.connect()
     redis.cluster.hosts["node1"].parts[SlowCommands].set_threshold(0)

@@ -231,6 +231,7 @@ def eviction_order(machine):
     return [line.key for line in sorted(lines, key=lambda line: (tier_of[line.category], line.touched, line.key))]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 30))])
 def test_random_commands_evict_in_the_order_of_the_policy_also_after_a_restore(monkeypatch, seed):
     monkeypatch.setattr(large_commits, "SETTLED_PER_ENTRY_MAX", 1)

@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.raft.errors import NoLeader
@@ -61,6 +63,7 @@ async def test_waiting_callers_on_all_nodes_get_the_filled_value(cluster):
     assert cluster.metric("cache_fill_waiting") == 0
 
 
+@pytest.mark.long
 async def test_stampede_costs_one_entry_per_round_trip_and_not_per_caller(cluster):
     cluster.log.way = asyncio.Event()
     asked = [ask(cluster, wait=0.01) for _ in range(50)]
@@ -184,6 +187,7 @@ async def test_waiting_callers_and_leases_are_limited(cluster, monkeypatch):
     assert (await waiting)["val"] == 1
 
 
+@pytest.mark.long
 async def test_reader_role_cannot_wait_because_it_cannot_fill(cluster):
     tokens = "reader:read-only-token-1,client:a-client-token-22"
     context = cluster.hosts["node1"]

@@ -23,7 +23,7 @@ from mufakat_server.services.cache.replicated.commands import Delete, Fill, Inva
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Replica, SharedLog
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 KEYS = ("a", "b")
 CALLERS = 150

@@ -97,6 +97,7 @@ def test_write_rejects_a_fill_that_has_announced_writes(command, marker, version
     assert not log.machine._fill_leases.announced
 
 
+@pytest.mark.long
 def test_largest_commit_hides_all_lines_and_later_entries_free_them():
     log = Log()
     for name in "abc":

@@ -50,6 +50,7 @@ async def stream_of(cluster, **options):
     return socket
 
 
+@pytest.mark.long
 async def test_every_read_returns_a_large_value(large):
     await large.post("/cache/put", {"key": KEY, "val": VALUE})
     await large.post("/cache/mput", {"items": [{"key": "a", "val": [VALUE]}, {"key": "b", "val": 1}]})
@@ -180,6 +181,7 @@ async def test_a_stream_delivers_more_large_responses_than_its_buffer_holds(sing
     assert [VALUE] * 8 == [(await socket.receive_json())[0][2]["val"] for _ in range(8)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["fast path", "normal path", "stream"])
 async def test_a_client_that_does_not_read_a_large_response_loses_it(single, way):
     configure(single, body_timeout_ms=100, body_bytes_per_second_min=1 << 30)
@@ -199,6 +201,7 @@ async def test_a_client_that_does_not_read_a_large_response_loses_it(single, way
         unread._writer.transport.abort()
 
 
+@pytest.mark.long
 async def test_many_long_keys_are_listed_and_watched(single):
     keys, listed, seen = [f"{number:03}{KEY[3:]}" for number in range(600)], [], []
     for key in keys:
@@ -216,6 +219,7 @@ async def test_many_long_keys_are_listed_and_watched(single):
     assert keys == listed == seen
 
 
+@pytest.mark.long
 async def test_a_write_above_the_size_of_an_entry_is_applied_once(single):
     body, headers = {"key": "k", "val": 5 * VALUE, "if_version": 0}, {"Idempotency-Key": "once"}
     single.replica().troubles.append(single.replica().lose)

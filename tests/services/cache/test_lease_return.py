@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import aiohttp
+import pytest
 from aiohttp import web
 
 from mufakat_server.common.net.json_bodies import has_hung_up
@@ -132,6 +133,7 @@ async def test_stopping_node_responds_at_once_and_returns_its_leases(cluster, mo
     assert (token(cluster), token(cluster, "l")) == (None, None)
 
 
+@pytest.mark.long
 def test_retry_on_another_node_keeps_its_lease_while_the_first_node_starts():
     """A client calls a node that has not applied its log yet, disconnects, and gets the lease from another node.
 

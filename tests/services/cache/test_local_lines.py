@@ -111,6 +111,7 @@ def holder(**settings) -> tuple[SharedLog, Coherence]:
     return log, context.parts[Coherence]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("policy", "ratio_min"), [("lru", 1), ("w-tinylfu", 1.03)])
 async def test_cache_for_a_tenth_of_the_keys_hits_as_often_as_an_ideal_lru(policy, ratio_min):
     """The keys follow Zipf(1.0). The first 30,000 reads fill the cache and are not counted."""

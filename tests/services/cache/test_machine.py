@@ -115,6 +115,7 @@ def test_writes_are_rejected_while_eviction_is_behind(crowded):
     assert log.apply(Put("a", b"1", "node1"))["ok"]
 
 
+@pytest.mark.long
 def test_eviction_keeps_up_with_batches_that_have_many_tags():
     """An entry evicts at least as many lines as it adds, so no write is rejected at any write rate."""
     log = Log(CacheMachine(lines_max=2_000))

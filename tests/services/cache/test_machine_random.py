@@ -25,6 +25,8 @@ from mufakat_server.services.cache.replicated.commands import (
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES, Log, copy, lines_of, observable
 
+pytestmark = pytest.mark.long
+
 LINES_MAX = 4
 KEYS = ("a", "b", "c", "d", "e", "f")
 VALUES = (b"1", b"1", b"-7", b'"text"', b"null")

@@ -223,6 +223,7 @@ async def test_installed_snapshot_causes_a_gap(cluster):
         assert (await stream.block())["event"] == "gap"
 
 
+@pytest.mark.long
 async def test_client_that_does_not_read_is_disconnected(cluster, monkeypatch, caplog):
     """A full socket blocks only its own stream and logs no traceback."""
     monkeypatch.setattr(events, "STALL_SECONDS_MAX", 0.05)

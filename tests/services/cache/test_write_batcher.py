@@ -13,7 +13,7 @@ from mufakat_server.raft.requests.flow_control import QUOTA
 from mufakat_server.services.cache.writing import BATCH_BYTES_MAX, WriteBatcher
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 
 @pytest.fixture
@@ -51,6 +51,7 @@ async def test_a_large_value_has_an_entry_of_its_own(cluster, write_batcher):
     assert cluster.log.index == 2
 
 
+@pytest.mark.long
 async def test_error_reaches_every_writer_in_the_batch(cluster, write_batcher):
     cluster.replica().troubles = [NoLeader("nobody leads")]
 

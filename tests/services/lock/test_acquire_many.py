@@ -77,6 +77,7 @@ def count_calls(work: Callable[[], None]) -> int:
     return next(counter)
 
 
+@pytest.mark.long
 def test_cost_is_independent_of_the_total_number_of_locks(driver):
     """Compares the number of function calls with 100 locks and with 20,000 locks."""
 

@@ -93,6 +93,7 @@ class TestDisconnectedClients:
 
 
 class TestNodesAndQuorums:
+    @pytest.mark.long
     async def test_wait_continues_after_an_unknown_outcome(self, cluster):
         """The leader fails during the proposal. The node can safely propose again, so the client sees no error."""
         cluster.replica().troubles = [OutcomeUnknown("lost"), NoLeader("none")]
@@ -232,6 +233,7 @@ class TestNodesThatStop:
 
 
 class TestRetriedProposals:
+    @pytest.mark.long
     async def test_grant_between_two_attempts_is_returned_and_not_cancelled(self, cluster):
         """The first attempt has an unknown outcome but takes effect. The second attempt finds no leader."""
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})

@@ -66,6 +66,7 @@ def test_wait_list_is_not_scanned_if_few_owners_wait_for_the_requester(driver, l
     assert line.looked_at == 0
 
 
+@pytest.mark.long
 def test_search_cost_is_independent_of_the_waits_of_the_requester():
     """Otherwise the total cost would be quadratic for an owner that joins many wait lists."""
 

@@ -21,7 +21,7 @@ from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from tests.services.calls import FakeCall
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 CLIENTS = 8
 ROUNDS = 10

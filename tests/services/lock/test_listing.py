@@ -66,6 +66,7 @@ async def test_search_scans_a_bounded_number_of_keys_per_page(cluster, monkeypat
     assert pages == [[], [], ["70", "71", "72", "73"], ["74", "75", "76", "77"], ["78", "79"]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sort", ["name", "waiting"])
 def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
     """A step blocks other requests no longer with 2,400 locks than with 600."""

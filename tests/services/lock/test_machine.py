@@ -154,6 +154,7 @@ class TestLimits:
         assert full == (512 + 1 + 1) + (640 + 1 + 1 + 240 + 1) + (640 + 1 + 4 + 240 + 1)
         assert driver.machine.used() == {"holds_max": 0, "waiters_max": 0, "bytes_max": 0}
 
+    @pytest.mark.long
     def test_a_lock_costs_less_than_600_bytes(self, driver):
         """Includes the key, owner, hold, TTL and all indexes. Every lock has its own key and owner."""
         count = 5_000
@@ -227,6 +228,7 @@ class TestWorkPerEntry:
         assert driver.machine.statistics().waiters == 0
         assert (driver.machine._tables.unmoved, driver.machine._tables.done) == ({}, {})
 
+    @pytest.mark.long
     def test_entry_grants_a_bounded_number_of_waiters(self, driver):
         """10 holds expire, and each has 200 shared waiters."""
         for number in range(10):

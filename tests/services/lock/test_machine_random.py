@@ -24,7 +24,7 @@ from mufakat_server.services.lock.replicated.commands import (
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from tests.services.lock.driver import Driver, copied, everything
 from tests.services.lock.reference_model import ReferenceLocks
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMan
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from tests.services.lock.driver import LockLog, copied, everything
 from tests.services.lock.test_machine_random import Comparison
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 KEYS = "abcde"
 WAIT_MS = 60_000

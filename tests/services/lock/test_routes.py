@@ -9,7 +9,7 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire
 from tests.helpers import eventually
 from tests.services.lock.driver import in_line
-from tests.services.tiers import STREAM_AT_NIGHT
+from tests.tiers import STREAM_AT_NIGHT
 
 
 class TestErrors:
@@ -137,6 +137,7 @@ class TestWaiting:
         assert status["waiters"] == [{"owner": "b", "mode": "exclusive", "node": "node2", "deadline_in_s": 20}]
         assert await waiting == {"ok": True, "token": 2, "mode": "exclusive", "expires_in_s": 5}
 
+    @pytest.mark.long
     async def test_a_repeated_idempotency_key_joins_the_wait(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         body = {"key": "k", "client_id": "b", "wait": 60}

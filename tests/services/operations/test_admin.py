@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 from types import SimpleNamespace
 
+import prometheus_client.utils
 import pytest
 from aiohttp import web
 from prometheus_client.parser import text_string_to_metric_families
@@ -175,6 +176,8 @@ PROMETHEUS, OPEN_METRICS = "text/plain", "application/openmetrics-text"
 
 async def test_metrics_are_text_by_default():
     """The default is Prometheus text, even for a malformed `Accept` header. OpenMetrics must be requested."""
+    # Older versions of prometheus-client do not read the version.
+    for_a_bad_version = PROMETHEUS if hasattr(prometheus_client.utils, "parse_version") else OPEN_METRICS
     asked = {
         ("", "*/*"): PROMETHEUS,
         ("", ""): PROMETHEUS,
@@ -183,8 +186,8 @@ async def test_metrics_are_text_by_default():
         ("", "application/json;q=0"): PROMETHEUS,
         ("", "application/json;q=x"): PROMETHEUS,
         ("", "text/plain;version=1=2"): PROMETHEUS,
-        ("", f"{OPEN_METRICS};version=x"): PROMETHEUS,
-        ("", f"{OPEN_METRICS};version=1.0.0-rc"): PROMETHEUS,
+        ("", f"{OPEN_METRICS};version=x"): for_a_bad_version,
+        ("", f"{OPEN_METRICS};version=1.0.0-rc"): for_a_bad_version,
         ("", ";;;,,,="): PROMETHEUS,
         ("?format=text", "application/json"): PROMETHEUS,
         ("", f"{OPEN_METRICS};version=1.0.0,text/plain;q=0.5"): OPEN_METRICS,

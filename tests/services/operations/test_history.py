@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 import aiohttp
+import pytest
 
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.common.telemetry.metrics import Metrics
@@ -89,6 +90,7 @@ def test_http_and_stream_requests_are_counted_per_group():
 # The history of one queue, lock or key prefix
 
 
+@pytest.mark.long
 def test_oldest_queues_are_recorded_before_anybody_asks(monkeypatch):
     """Another node than the one that got the requests has the samples, too."""
     monkeypatch.setattr(queue_history, "QUEUES_RECORDED_MAX", 1)
@@ -129,6 +131,7 @@ def test_lock_is_recorded_from_the_first_request():
     assert (max(columns["waiting"]), columns["waiting"][-1]) == (1, 0)
 
 
+@pytest.mark.long
 def test_changes_are_counted_for_each_requested_prefix_of_their_key():
     with mufakat_world(seed=3, nodes=3) as world:
         for prefix in ("user:", ""):

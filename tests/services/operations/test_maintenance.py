@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
@@ -26,6 +27,8 @@ from mufakat_server.services.operations import backups, maintenance
 from tests.helpers import eventually, serving
 from tests.services.base.test_replicated_snapshots import restored
 from tests.services.disks import damage_log
+
+pytestmark = pytest.mark.long
 
 
 def node_app(folder: Path, **overrides: str) -> web.Application:

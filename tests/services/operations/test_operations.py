@@ -65,6 +65,7 @@ async def refusal_of(path: str, method: str = "POST", **settings: Any) -> dict[s
         return await response.json()
 
 
+@pytest.mark.long
 async def test_a_request_for_another_group_returns_that_groups_addresses():
     """The addresses are more useful to the client than a hint about the most similar local route."""
     told = await refusal_of("/queue/enq", site="queue=127.0.0.1:8100,127.0.0.1:8101;cache=[::1]:8200")
@@ -157,6 +158,7 @@ class Counted(Answer, kw_only=True):
     count: int
 
 
+@pytest.mark.long
 async def test_the_undo_hook_runs_if_the_response_cannot_be_built():
     """A lock must not stay granted to a client that received an error."""
     taken_back = []

@@ -3,7 +3,7 @@ constraints."""
 
 import pytest
 
-from tests.services.tiers import STREAM_AT_NIGHT
+from tests.tiers import STREAM_AT_NIGHT
 
 LONG = "q" * 257
 SCHEDULE = {"name": "report", "queue": "jobs", "payload": 1}
@@ -11,6 +11,7 @@ WEEKLY = {**SCHEDULE, "cron": "0 8 * * MON"}
 ZONE = "`zone` must be a time zone such as `Europe/Berlin`"
 
 
+@pytest.mark.long
 @STREAM_AT_NIGHT
 @pytest.mark.parametrize(
     ("path", "body", "detail"),

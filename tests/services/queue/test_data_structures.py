@@ -10,7 +10,7 @@ from mufakat_server.services.queue.replicated import deadlines, fifo
 from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
 from mufakat_server.services.queue.replicated.fifo import CHUNK_IDS, Fifo
 from mufakat_server.services.queue.replicated.sharded_table import SMALL_MAX, ShardedTable
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 
 def drained(fifo: Fifo) -> list[int]:
@@ -49,6 +49,7 @@ def test_fifo_with_prepended_ids_behaves_like_a_list(monkeypatch):
         assert ([each for each in fifo.copy() if each in model], list(frozen)) == (model, before)
 
 
+@pytest.mark.long
 def test_fraction_of_stale_ids_is_bounded():
     """99 % of the messages expire unread. The number of stored ids must stay close to the number of live messages."""
     rng = random.Random(1)

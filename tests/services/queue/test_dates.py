@@ -17,6 +17,8 @@ from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, 
 from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.services.queue.driver import Driver
 
+pytestmark = pytest.mark.long
+
 EVENING = datetime(2026, 12, 20, 20, tzinfo=UTC)
 MORNING = datetime(2026, 12, 21, 8, tzinfo=UTC)
 DATE_MS = 1_797_840_000_000

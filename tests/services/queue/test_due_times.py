@@ -73,6 +73,7 @@ def test_invalid_time_zone_is_rejected(zone):
         Cron("* * * * *", zone)
 
 
+@pytest.mark.long
 @given(st.text("0123456789*/,-#LWMONJAN ²", max_size=20), st.sampled_from(["UTC", BERLIN]))
 def test_arbitrary_text_parses_or_raises_bad_cron(cron, zone):
     try:
@@ -92,6 +93,7 @@ ZONES = st.sampled_from(["UTC", BERLIN, "America/New_York"])
 BEGINS = st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1))
 
 
+@pytest.mark.long
 @given(FIELDS, ZONES, BEGINS)
 def test_backward_and_forward_search_find_the_same_times(fields, zone, begin):
     """Catching up after an outage must use the times that would have fired without the outage."""
@@ -106,6 +108,7 @@ def test_backward_and_forward_search_find_the_same_times(fields, zone, begin):
     assert between(times, begin_ms, end_ms) == forward
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(FIELDS, ZONES, BEGINS, st.lists(st.integers(0, 48 * 60), max_size=10))
 def test_results_do_not_depend_on_earlier_searches(fields, zone, begin, after_minutes):

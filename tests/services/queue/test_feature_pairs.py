@@ -5,9 +5,10 @@ from itertools import combinations
 import pytest
 
 from tests.services.queue.workload import FEATURES, Workload
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pair", list(combinations(FEATURES, 2)), ids="+".join)
 @pytest.mark.parametrize(
     "numbers", [pytest.param(range(2), id="few"), pytest.param(range(2, 50), id="many", marks=pytest.mark.nightly)]
@@ -27,6 +28,7 @@ def test_every_message_is_accounted_for_with_all_features(seed):
     assert Workload(FEATURES, seed).run().broken == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("pair", "promise"),
     [

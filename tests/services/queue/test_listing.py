@@ -9,7 +9,7 @@ from mufakat_server.services.queue.replicated.commands import Enqueue
 from tests.helpers import count_instructions
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import Queues
-from tests.services.tiers import STREAM_AT_NIGHT
+from tests.tiers import STREAM_AT_NIGHT
 
 
 @pytest.fixture
@@ -95,6 +95,7 @@ async def test_page_ends_early_if_labels_are_long(served, monkeypatch):
         assert second["next"] is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sort", ["name", "dead", "oldest"])
 def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort):
     """A step blocks other requests no longer with 1,500 queues than with 300. The cost per queue is also small."""

@@ -11,7 +11,7 @@ from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
 from tests.services.queue.driver import Driver
 from tests.services.queue.reference_model import ReferenceQueues
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: This queue receives only dead letters. The test may give it small limits, so it can be full.

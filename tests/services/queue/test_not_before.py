@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.base.node.environment import SYSTEM
 from tests.services.queue.server import Queues
-from tests.services.tiers import STREAM_AT_NIGHT
+from tests.tiers import STREAM_AT_NIGHT
 
 #: 2026-12-20T20:00:00Z
 NOW_S = 1_797_796_800

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue
-from tests.services.tiers import STREAM_AT_NIGHT
+from tests.tiers import STREAM_AT_NIGHT
 
 NOTHING = {"ok": False, "reason": "empty", "msg_id": None, "payload": None}
 

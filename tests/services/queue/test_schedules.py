@@ -199,6 +199,7 @@ async def test_interval_continues_after_a_backward_clock_jump(served):
     assert passed(served, MINUTE + 10_000) == 1
 
 
+@pytest.mark.long
 async def test_interval_created_with_a_wrong_clock_recovers(served):
     """The schedule is created while the clock is a year ahead. Then the clock is corrected."""
     served.host.environment = replace(SYSTEM, wall_us=lambda: (NOW_MS + 365 * DAY) * 1000)

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.base.replicated.versions import KNOWN
@@ -84,6 +86,7 @@ def messages_at(node: Node | None) -> list[bytes]:
     return [message.payload for _, message in store_of(node.context.nodes["queue"]).messages.following(0)]
 
 
+@pytest.mark.long
 def test_each_schedule_fires_once_if_the_leader_is_killed(monkeypatch):
     monkeypatch.setattr(firing, "FIRED_MAX", 10)
     with mufakat_world(seed=3, groups=("queue",)) as world:

@@ -117,6 +117,7 @@ async def test_idle_subscription_writes_no_log_entries(served):
     assert served.node.proposed == before + 2
 
 
+@pytest.mark.long
 async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery(served):
     """Requeuing is immediate. Counting turns a message that crashes every consumer into a dead letter."""
     consumer = await consumer_with(served, *range(20))
@@ -131,6 +132,7 @@ async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery
     assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("noticed_first", [True, False])
 async def test_delivery_extended_elsewhere_survives_a_disconnect(served, noticed_first):
     """Work must continue if a proxy restarts, or if a frozen node notices the broken connection late."""
@@ -145,6 +147,7 @@ async def test_delivery_extended_elsewhere_survives_a_disconnect(served, noticed
     assert counts(served)["in_flight"] == 1
 
 
+@pytest.mark.long
 async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(served):
     """If a consumer reconnects after a node restart and dies later, its messages are still requeued promptly."""
     consumer = await consumer_with(served, 1, 2)
@@ -161,6 +164,7 @@ async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(ser
     await eventually(lambda: counts(served)["ready"] == 2)
 
 
+@pytest.mark.long
 async def test_each_extend_prolongs_the_time_to_reconnect(served, monkeypatch):
     """A client that needs long to extend thousands of deliveries must keep them all."""
     monkeypatch.setattr(subscribing, "GRACE_SECONDS", 0.3)
@@ -254,6 +258,7 @@ async def test_abandoned_delivery_is_not_counted_until_all_nodes_are_upgraded():
         assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
 
 
+@pytest.mark.long
 async def test_stopping_node_does_not_requeue_deliveries(served):
     """The clients can acknowledge their messages through another node."""
     consumer = await consumer_with(served, 1)

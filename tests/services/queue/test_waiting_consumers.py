@@ -11,7 +11,7 @@ from mufakat_server.services.queue.replicated.commands import Configure, Dequeue
 from tests.helpers import eventually
 from tests.services.calls import FakeCall
 from tests.services.queue.server import Queues, queues
-from tests.services.tiers import STREAM_AT_NIGHT
+from tests.tiers import STREAM_AT_NIGHT
 
 EMPTY = {"ok": False, "reason": "empty"}
 

@@ -273,6 +273,7 @@ def test_a_recovery_killed_at_any_step_can_be_resumed(tmp_path):
     assert between == 2
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_a_node_exits_if_its_recovery_is_unfinished_and_names_the_command_that_finishes_it(data, tmp_path):
     """The command needs no second confirmation."""

@@ -137,6 +137,7 @@ def test_a_second_restore_is_rejected_while_the_first_is_unfinished(file, topolo
     restore_into(tmp_path, file, topology)
 
 
+@pytest.mark.long
 def test_a_symlinked_folder_is_written_and_emptied_at_its_target(tmp_path):
     home, elsewhere = tmp_path / "home", tmp_path / "other disk"
     elsewhere.mkdir()
@@ -154,6 +155,7 @@ def test_a_symlinked_folder_is_written_and_emptied_at_its_target(tmp_path):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["home", "other disk"]
 
 
+@pytest.mark.long
 def test_abandon_fails_once_a_node_has_started(tmp_path):
     """The node may have acknowledged writes. The folders of the other nodes are also kept."""
     interrupt(tmp_path, after=2)
@@ -172,6 +174,7 @@ def test_abandon_fails_once_a_node_has_started(tmp_path):
     assert len(set(map(life_of, folders(tmp_path)))) == 1
 
 
+@pytest.mark.long
 def test_a_restore_interrupted_over_a_day_ago_must_start_over(tmp_path, monkeypatch):
     """Its numbers may have been issued since then. However, it can still be finished if a node has started on it."""
     interrupt(tmp_path, after=1)

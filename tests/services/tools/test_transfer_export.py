@@ -14,8 +14,8 @@ from mufakat_server.services.tools.transfer.sources import FileSource
 from tests.services.cache.test_eviction import cache
 from tests.services.protocols.redis.rdb.random_values import stream_id
 from tests.services.protocols.redis.rdb.samples import LATER_MS, real_server
-from tests.services.tiers import needs_redis
 from tests.services.tools.test_transfer_snapshot import TAKEN_MS, snapshot_of
+from tests.tiers import needs_redis
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from mufakat_server.services.tools.transfer import scanning
 from mufakat_server.services.tools.transfer.link import Link, Rejected
 from mufakat_server.services.tools.transfer.sources import Certificates, open_source
 from tests.cluster.tools import free_port, wait_until
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 KEY, OTHER_KEY = Record(0, b"key", b"value"), Record(3, b"other", b"value")
 FUNCTIONS = Skipped(0, None, "a library of functions")
@@ -129,6 +129,7 @@ def test_server_that_ignores_select_is_read_once(server, monkeypatch):
     assert (records, "Only database 0 was read" in warnings) == ([KEY], True)
 
 
+@pytest.mark.long
 @needs_redis
 def test_empty_server_with_many_databases_gets_no_warning(start):
     assert read(start("--databases", "2048")) == ([], "")
@@ -173,6 +174,7 @@ def test_keys_that_are_replaced_during_the_scan_cause_no_warning(start, monkeypa
     assert (len(records) < server.dbsize(), warnings) == (True, "")
 
 
+@pytest.mark.long
 @needs_redis
 def test_expired_keys_that_info_still_counts_cause_no_warning(start):
     primary = start("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0")
@@ -225,6 +227,7 @@ def test_replica_is_trusted_only_while_it_hears_its_primary(server, start, monke
         read(replica)
 
 
+@pytest.mark.long
 @needs_redis
 def test_node_of_a_cluster_is_complete_only_as_the_single_shard(start):
     server = start("--cluster-enabled", "yes", "--cluster-port", str(free_port()))

@@ -15,7 +15,7 @@ from mufakat_server.services.tools.launcher.errors import ClusterError, UsageErr
 from mufakat_server.services.tools.transfer import survey
 from mufakat_server.services.tools.transfer.sources import Certificates, open_source
 from tests.cluster.tools import free_port
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 from tests.tls import Authority
 
 RECORDS = [Record(0, b"key", b"value")]

@@ -14,7 +14,9 @@ from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
+from tests.released import NEWEST
 from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, read, state_digest, with_tuples
+from tests.tiers import long_unless
 
 RELEASES = ("a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
@@ -71,8 +73,12 @@ OUTCOMES = {
 }  # fmt: skip
 
 each_group = pytest.mark.parametrize("group", SERVICES)
-each_release = pytest.mark.parametrize("release", RELEASES)
-each_log = pytest.mark.parametrize(("release", "name"), LOGS)
+each_release = pytest.mark.parametrize(
+    "release", [pytest.param(release, marks=long_unless(release == NEWEST)) for release in RELEASES]
+)
+each_log = pytest.mark.parametrize(
+    ("release", "name"), [pytest.param(*log, marks=long_unless(log[0] == NEWEST)) for log in LOGS]
+)
 
 
 @cache

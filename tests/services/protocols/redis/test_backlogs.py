@@ -11,6 +11,8 @@ import pytest
 from mufakat_server.services.base.replicated.limits import SetLimits
 from tests.services.protocols.redis.tools import Refused
 
+pytestmark = pytest.mark.long
+
 
 async def load(client, count, commands_of):
     """Sends `commands_of(numbers)` for all numbers below `count`, 500 at a time."""

@@ -190,6 +190,7 @@ async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):
     assert "lock" in redis.cluster.machine._pinned
 
 
+@pytest.mark.long
 async def test_a_client_gets_its_replies_before_all_its_commands_have_run(client, neighbour):
     """Otherwise a client that does not read its replies could fill the node's memory."""
     await client("SET", "large", "x" * 900_000)

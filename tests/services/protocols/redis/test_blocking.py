@@ -123,6 +123,7 @@ async def test_another_type_fails_only_a_client_that_is_not_blocked_yet(redis, c
     assert expected == await blocked.heard()
 
 
+@pytest.mark.long
 async def test_a_wait_times_out_without_an_error_if_its_key_has_become_a_string(redis, client):
     blocked = await block(redis, "node2", "BLPOP", "k", 0.5)
 

@@ -148,6 +148,7 @@ async def test_whoami_returns_the_name_of_the_token(redis, client):
     assert await (await connect_as(redis, LIMITED))("acl", "whoami") == b"shop"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("commands", "replies"),
     [

@@ -59,6 +59,7 @@ async def test_hset_of_unchanged_values_counts_as_a_write(client, other, count, 
     assert await client("HLEN", "k") == count
 
 
+@pytest.mark.long
 async def test_a_zadd_of_500_new_members_needs_no_long_run(redis):
     """The set grows through the sizes at which ranges are rewritten, read as a whole, and searched by key."""
     staged = StagedChanges(redis.cluster.hosts["node1"], {}.get, now_ms=0, interpreter=None, find_script={}.get)
@@ -106,6 +107,7 @@ async def test_a_failed_script_leaves_collections_and_subscribers_untouched(redi
     assert [(await subscriber.heard())[2] for _ in range(2)] == [b"1", b"2"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "scan", "remove"), [("hash", "HSCAN", "HDEL"), ("set", "SSCAN", "SREM"), ("zset", "ZSCAN", "ZREM")]
 )

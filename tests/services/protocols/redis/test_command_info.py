@@ -5,7 +5,7 @@ import pytest
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.protocols.redis.test_differential import redis_server
 from tests.services.protocols.redis.tools import Refused
-from tests.services.tiers import REDIS_7_4, needs_redis_7_4
+from tests.tiers import REDIS_7_4, needs_redis_7_4
 
 #: Each command gets each beginning of these arguments, so each also gets some that are valid for it.
 ARGUMENTS = (

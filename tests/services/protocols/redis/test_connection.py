@@ -75,11 +75,13 @@ async def test_an_oversized_command_after_a_write_gets_its_own_reply(client, mon
     assert (first, second[:29], third) == ("OK", "ERR the command is too large;", b"after")
 
 
+@pytest.mark.long
 async def test_a_small_request_cannot_produce_gigabytes(client):
     await client("SET", "a", b"x" * 1_000_000)
     assert "MUFAKAT_CACHE_COMMAND_BYTES_MAX" in await client("MGET", *["a"] * 2_000)
 
 
+@pytest.mark.long
 async def test_a_long_pipeline_yields_to_the_event_loop(redis, client):
     """A pipeline of 100,000 commands must not delay an election."""
     await client("SET", "a", 1)
@@ -98,6 +100,7 @@ async def test_a_long_pipeline_yields_to_the_event_loop(redis, client):
     assert turns > 20
 
 
+@pytest.mark.long
 async def test_a_client_that_does_not_read_is_paused_and_then_disconnected(redis, client):
     """The client requests 2 GB of replies and never reads them."""
     await client("SET", "a", b"x" * 1_000_000)

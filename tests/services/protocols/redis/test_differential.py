@@ -18,7 +18,9 @@ from mufakat_server.services.protocols.redis.datatypes import hyperloglog
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.protocols.redis.random_commands import Damaged, Generator
 from tests.services.protocols.redis.tools import RedisClient, Refused
-from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
+
+pytestmark = pytest.mark.long
 
 BATCHES = 750
 #: The two servers run a command at slightly different times.

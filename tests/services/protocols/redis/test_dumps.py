@@ -26,7 +26,7 @@ from tests.services.protocols.redis.rdb.samples import (
 from tests.services.protocols.redis.script_tools import set_limits
 from tests.services.protocols.redis.test_blocking import block
 from tests.services.protocols.redis.tools import Refused, redis_cluster
-from tests.services.tiers import needs_redis, seeds
+from tests.tiers import needs_redis, seeds
 
 TEXT, LIST = encode(b"text"), encode([b"a", b"b"])
 
@@ -174,6 +174,7 @@ async def test_restore_serves_a_blocked_client(redis, client):
     assert await popper.heard() == [b"jobs", b"a"]
 
 
+@pytest.mark.long
 @needs_redis
 async def test_keys_migrate_from_a_real_server_and_can_be_restored_there(redis, client, tmp_path):
     with real_server("redis-server", tmp_path) as real:

@@ -62,6 +62,7 @@ async def test_pages_have_every_element_once_from_either_end(client, read, kind)
     assert (await read(skip=2**63 - 1))["elements"] == []
 
 
+@pytest.mark.long
 @DIRECTIONS
 @pytest.mark.parametrize("padding", ["", "0" * 300], ids=["short", "long"])
 @pytest.mark.parametrize("kind", ["hash", "set", "zset", "stream"])
@@ -87,6 +88,7 @@ async def test_push_at_the_far_end_does_not_shift_the_pages_of_a_list(client, re
     assert numbers_in(await read(limit=2, reverse=reverse, cursor=first["next"])) == expected
 
 
+@pytest.mark.long
 @DIRECTIONS
 async def test_members_that_differ_only_beyond_the_cursor_are_all_reached(client, read, reverse):
     await client.together(*(("ZADD", "k", "-inf", f"{n:01000}") for n in range(9)))
@@ -173,6 +175,7 @@ async def test_error_of_a_bad_cursor_says_what_to_do(read):
     assert "omit it for the first page" in (await read(status=400, cursor="0"))["detail"]
 
 
+@pytest.mark.long
 def test_page_of_a_million_elements_opens_few_leaves(monkeypatch):
     large = collection.Collection("list").splice(0, 0, [b""] * 10**6, [b"x"] * 10**6)
     opened, read = [], collection_leaves.NarrowLeaf.read

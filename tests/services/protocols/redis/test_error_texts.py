@@ -11,7 +11,7 @@ from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.services.base.api.errors import refused
 from tests.services.protocols.redis.test_differential import redis_server
 from tests.services.protocols.redis.tools import Refused
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 TOKEN = "a-token-of-a-reader"
 #: Commands whose error is equal to Redis's.

@@ -8,6 +8,7 @@ from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Fill, Incr, SetClocks
 from tests.services.cache.tools import Log, observable
 from tests.services.protocols.redis.tools import redis_cluster
+from tests.tiers import seeds
 
 DATE_MS = 4_000_000_000_123
 
@@ -72,6 +73,7 @@ async def test_key_stays_a_lock_only_if_it_is_set_to_the_same_value(redis, clien
     assert await client("TTL", "k") == left_s
 
 
+@pytest.mark.long
 async def test_outage_spares_only_locks(redis, client, other):
     await client.together(("SET", "old", 1, "NX", "EX", 5), ("SET", "counter", 1, "EX", 50))
     await client("RENAME", "old", "lock")
@@ -85,7 +87,7 @@ async def test_outage_spares_only_locks(redis, client, other):
     assert await client.together(("KEYS", "*"), ("DBSIZE",)) == [[b"lock"], 1]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@seeds(3, nightly=7)
 def test_deadlines_match_a_simple_model_with_outages_and_snapshots(seed, monkeypatch):
     monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", 2)
     choose, log, deadlines = random.Random(seed), Log(), {}

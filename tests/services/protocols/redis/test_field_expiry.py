@@ -10,6 +10,7 @@ from mufakat_server.services.protocols.redis.staging import due_fields
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import redis_cluster
 from tests.services.protocols.redis.wall_clock import NOW_MS, Clock
+from tests.tiers import seeds
 
 #: Its checksum is the highest one, which a timed hash needs for its index.
 LAST = b"\xff\xff\xff\xff"
@@ -149,7 +150,7 @@ async def test_first_expiry_keeps_the_fields_and_the_expiry_of_the_key(redis, cl
     assert await client("OBJECT", "ENCODING", "h") == b"hashtable"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@seeds(2, nightly=1)
 async def test_hash_behaves_like_two_dicts(redis, client, other, clock, seed):
     random, values, deadlines = Random(seed), {}, {}
     names = [LAST, b"", *(b"%d" % number for number in range(30))]
@@ -230,6 +231,7 @@ async def test_sweep_ends_if_the_key_itself_has_expired(redis, client, clock):
     assert not redis.cluster.machine.has("h")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_touched", [False, True])
 async def test_many_due_fields_go_in_batches_or_in_one_long_run(redis, client, clock, is_touched):
     fields = range(10 * due_fields.REMOVED_MAX)

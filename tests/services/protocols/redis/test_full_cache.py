@@ -33,6 +33,7 @@ async def fill_with(client, words):
         assert reply.startswith("OOM")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("policy", POLICIES)
 async def test_all_nodes_report_the_policy_in_force(redis, client, other, policy):
     await configure(redis, client, policy.upper(), bytes_max=5_000_000)

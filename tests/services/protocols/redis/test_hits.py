@@ -89,6 +89,7 @@ def test_only_exactly_one_command_is_parsed_as_a_single_command():
     assert not any(map(parse, [*others, said("GET", "a\r\nb"), b"PING\r\n", b"\r\n", b"*0\r\n"]))
 
 
+@pytest.mark.long
 async def test_a_pipeline_of_costly_hits_lets_other_tasks_run(redis, client):
     await client("RPUSH", "k", *range(300))
     served, most = redis.cluster.hosts["node1"].metrics.served, 0

@@ -11,7 +11,7 @@ from mufakat_server.services.protocols.redis.staging.changes import StagedChange
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.protocols.redis.large_commands import names
 from tests.services.protocols.redis.test_differential import redis_server
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 #: From Redis 7.4: the number of elements, their count, and the start of the value's SHA-1.
 RECORDED = [

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from mufakat_server.services.protocols.redis.monitoring.info_counters import Statistics
 from tests.services.protocols.redis.token_tools import CLIENT, LIMITED, READER, connect_as, require_tokens
-from tests.services.tiers import REDIS_7_4, needs_redis_7_4
+from tests.tiers import REDIS_7_4, needs_redis_7_4
 
 EXPORTER = shutil.which("prometheus-redis-exporter") or shutil.which("redis_exporter")
 

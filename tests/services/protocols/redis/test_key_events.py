@@ -155,6 +155,7 @@ async def test_a_blocked_client_causes_events_when_it_is_served(redis, events):
     assert await events.taken() == ["rpush a", "lpop a", "del a"]
 
 
+@pytest.mark.long
 async def test_a_large_commit_announces_each_key_once(client, events):
     keys = [f"key{number}" for number in range(1500)]
 

@@ -8,7 +8,9 @@ import pytest
 
 from tests.services.protocols.redis.random_commands import Generator
 from tests.services.protocols.redis.test_differential import Comparison, redis_server
-from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
+
+pytestmark = pytest.mark.long
 
 BATCHES = 600
 

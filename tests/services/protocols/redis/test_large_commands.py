@@ -16,7 +16,7 @@ from tests.services.protocols.redis.large_commands import SCENARIOS, names, scor
 from tests.services.protocols.redis.script_tools import set_limits
 from tests.services.protocols.redis.test_differential import normalized, redis_server
 from tests.services.protocols.redis.tools import Refused
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 READ_GROUP = "XREADGROUP", "GROUP", "g", "c", "STREAMS"
 #: Each of these limits is too low for all entries of `add_entries`.
@@ -38,6 +38,7 @@ async def add_entries(client, key="x", count=100):
     return await client.together(*(("XADD", key, number + 1, "text", "x" * 300) for number in range(count)))
 
 
+@pytest.mark.long
 @needs_redis
 @pytest.mark.parametrize("scenario", SCENARIOS)
 async def test_commands_with_several_chunks_of_elements_reply_like_redis(client, tmp_path, monkeypatch, scenario):
@@ -111,6 +112,7 @@ async def test_a_script_can_move_as_many_elements_as_one_command_can_read(client
     assert await client("EVAL", script, 0) == 200
 
 
+@pytest.mark.long
 async def test_the_removal_of_a_range_has_no_limit(client, lower):
     await add_entries(client, count=600)
     await client.together((*READ_GROUP, "x", ">"), ("ZADD", "z", *scored(2000)), ("RPUSH", "l", *"ab" * 1000))

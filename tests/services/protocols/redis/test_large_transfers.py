@@ -76,6 +76,7 @@ async def test_a_large_reply_follows_the_confirmation_of_a_subscription(client):
     assert await client.reader.read() == b""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "size"), [(500, 10_000), pytest.param(200_000, 50, marks=pytest.mark.nightly)])
 async def test_clients_may_send_whole_pipelines_before_they_read(redis, client, neighbour, budget, count, size):
     words = [b"%0*d" % (size, number) for number in range(count)]
@@ -91,6 +92,7 @@ async def test_clients_may_send_whole_pipelines_before_they_read(redis, client, 
     assert await asyncio.gather(send_then_read(client), send_then_read(neighbour)) == [expected] * 2
 
 
+@pytest.mark.long
 async def test_large_commands_take_turns_within_the_budget(redis, budget):
     clients = [await redis.connect() for _ in range(10)]
 

@@ -34,6 +34,7 @@ async def test_a_lock_is_reported_as_acquired_only_while_it_lasts(redis, client,
     assert await client("GET", "lock") == holder
 
 
+@pytest.mark.long
 async def test_other_commands_of_the_commit_keep_their_replies(redis, client):
     delay_answer(redis, after_ms=1500, is_taken=True)
 

@@ -12,6 +12,8 @@ from mufakat_server.services.protocols.redis.connection.abandoned_commands impor
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def listener(redis, monkeypatch):

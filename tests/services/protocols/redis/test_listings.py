@@ -41,6 +41,7 @@ async def test_a_listing_includes_a_key_whose_entry_was_not_applied_yet(redis, c
     assert await client("EVAL", COUNT_AND_WRITE, 0) == 1
 
 
+@pytest.mark.long
 async def test_scan_in_a_script_returns_pages_that_can_be_unpacked(redis, client):
     redis.cluster.log.apply(PutMany(tuple((f"a:{n}", b"1", None, None) for n in range(2500)), "node2"))
     script = """

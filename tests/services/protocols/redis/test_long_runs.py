@@ -34,6 +34,7 @@ async def delay(client, count):
     await client("ZADD", "due", *(word for number in range(count) for word in (number, number)))
 
 
+@pytest.mark.long
 async def test_a_script_moves_more_than_a_thousand_jobs(client, other):
     await delay(client, 1100)
 
@@ -87,6 +88,7 @@ async def test_a_long_read_returns_one_version(client, neighbour, pauses):
     assert [*map(int, await reading)] == [*range(5000)]
 
 
+@pytest.mark.long
 async def test_an_endless_script_lets_others_pass_and_can_be_killed_from_any_node(client, other, pauses):
     endless = "redis.call('set', 'a', 1) while true do pcall(function() while true do end end) end"
     looping = asyncio.ensure_future(client("EVAL", endless, 0))
@@ -111,6 +113,7 @@ async def test_too_much_work_changes_nothing_in_a_transaction_or_script(redis, c
     assert await client("GET", "a") is None
 
 
+@pytest.mark.long
 async def test_most_of_a_large_sorted_set_can_be_removed(client):
     await delay(client, 9000)
 
@@ -137,6 +140,7 @@ async def test_a_short_command_cannot_take_unbounded_memory(redis, client, befor
     assert error in await client(*words)
 
 
+@pytest.mark.long
 async def test_swapdb_moves_more_than_fits_into_one_entry(client):
     await client.together(*(("SET", number, "x" * 1_000_000) for number in range(18)), ("SADD", "set", 1))
 

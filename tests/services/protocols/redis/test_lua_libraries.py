@@ -191,6 +191,7 @@ def test_values_survive_json_and_messagepack(evaluate):
         assert evaluate(f"cmsgpack.unpack(cmsgpack.pack({value}))") == evaluate(value)
 
 
+@pytest.mark.long
 def test_long_strings_survive_json(evaluate):
     """Long strings are escaped in chunks, so that a script can be aborted between two chunks."""
     assert evaluate("""(function()

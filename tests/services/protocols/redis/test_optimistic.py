@@ -39,6 +39,7 @@ async def test_a_partitioned_node_closes_the_connection_without_more_retries(red
     assert node.troubles == []
 
 
+@pytest.mark.long
 async def test_a_commit_that_was_certainly_not_applied_returns_loading(redis, client):
     redis.cluster.replica("node1").troubles = [NoLeader("none")]
 
@@ -72,6 +73,7 @@ async def test_a_watched_key_is_checked_up_to_the_entry(redis, client):
     assert await client.together(("MULTI",), ("SET", "b", 1), ("EXEC",)) == ["OK", "QUEUED", None]
 
 
+@pytest.mark.long
 async def test_long_commands_and_listings_work(client, neighbour):
     fill = "for i = 1, 3000 do redis.call('set', i, i) end return #redis.call('keys', '1*')"
 

@@ -14,6 +14,7 @@ from mufakat_server.services.protocols.redis.resp.parser import (
     ProtocolError,
 )
 from tests.services.protocols.redis.tools import said
+from tests.tiers import seeds
 
 
 def new_parser(bytes_max, free_arguments=0):
@@ -118,6 +119,7 @@ def test_a_declared_length_allocates_no_memory():
     assert parser.held_bytes == 0
 
 
+@pytest.mark.long
 def test_a_long_argument_is_held_only_once():
     data = said("SET", "a", b"x" * 2_000_000)
 
@@ -151,7 +153,7 @@ def outcomes(parser, packets):
     return [*found, parser.has_input, parser.held_bytes - parser.returned_bytes]
 
 
-@pytest.mark.parametrize("seed", range(100))
+@seeds(33, nightly=67)
 def test_the_fast_paths_agree_with_the_normal_parser(seed, monkeypatch):
     random = Random(seed)
     words = {b"": 99, b"word": 500, b"*1": 50, b"$4": 50, b"\r": 50, b"\n": 50, b"a\r\n$1\r\nb": 1, b"x" * 1_500: 1}

@@ -30,6 +30,7 @@ def test_a_pattern_matches_like_in_redis(pattern, fits, fits_not):
     assert all(key.startswith(prefix_of(pattern)) for key in fits)
 
 
+@pytest.mark.long
 def test_stars_and_question_marks_match_like_fnmatch():
     random = Random(1)
     for _ in range(2_000):
@@ -48,6 +49,7 @@ def test_a_pattern_may_have_a_prefix_as_long_as_a_key():
     assert [bool(fits(key)) for key in (b"k" * 16_001, b"k" * 16_000, b"x" * 16_001)] == [True, False, False]
 
 
+@pytest.mark.long
 def test_the_index_finds_the_same_patterns_as_a_full_scan():
     random, index, patterns = Random(1), PatternIndex(), set()
     for _ in range(1_000):
@@ -61,6 +63,7 @@ def test_the_index_finds_the_same_patterns_as_a_full_scan():
         assert sorted(found) == sorted(pattern for pattern in patterns if glob(pattern).fullmatch(text))
 
 
+@pytest.mark.long
 def test_a_search_does_not_examine_patterns_with_other_prefixes():
     index = PatternIndex()
     for number in range(20_000):

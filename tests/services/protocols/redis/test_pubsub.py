@@ -21,6 +21,7 @@ async def subscribed(redis, node, *words):
     return client
 
 
+@pytest.mark.long
 async def test_subscribers_of_all_nodes_get_all_messages_in_one_order(redis):
     subscribers = [await subscribed(redis, node, "SUBSCRIBE", "news") for node in redis.ports]
     publishers = [await redis.connect(node) for node in redis.ports]
@@ -130,6 +131,7 @@ async def test_unconfirmed_subscriber_is_disconnected_if_a_snapshot_hides_its_me
     assert await other.reader.read() == b""
 
 
+@pytest.mark.long
 async def test_long_pipeline_of_subscriptions_is_confirmed_after_the_client_stops_sending(client):
     names = [b"%0200d" % number for number in range(3000)]
 
@@ -218,6 +220,7 @@ async def test_a_message_waits_for_an_unconfirmed_subscription_of_its_node(redis
     assert [await publisher.heard(), (await other.heard())[0], (await other.heard())[2]] == [1, b"subscribe", b"1"]
 
 
+@pytest.mark.long
 async def test_each_of_1500_namespaces_may_have_a_pattern(client, other):
     """The Redis adapter of socket.io subscribes like this."""
     await other.together(*[("PSUBSCRIBE", f"socket.io#/tenant-{number}#*") for number in range(1_500)])
@@ -241,6 +244,7 @@ async def test_each_client_may_have_20000_patterns_until_it_disconnects(redis, c
     await eventually(lambda: not redis.cluster.machine.subscriptions.tables)
 
 
+@pytest.mark.long
 async def test_channels_and_patterns_may_be_as_long_as_keys(redis, client):
     name = b"c" * 16_384
     plain = await subscribed(redis, "node2", "SUBSCRIBE", name)
@@ -251,6 +255,7 @@ async def test_channels_and_patterns_may_be_as_long_as_keys(redis, client):
     assert "MUFAKAT_CACHE_KEY_BYTES_MAX" in await client("SUBSCRIBE", name + b"c")
 
 
+@pytest.mark.long
 async def test_a_large_message_counts_once_for_all_subscribers(redis, client, monkeypatch):
     monkeypatch.setattr(deliveries, "SUBSCRIBER_BYTES_MAX", 1 << 20)
     monkeypatch.setattr(deliveries, "SUBSCRIBERS_BYTES_MAX", 7 << 20)

@@ -64,6 +64,7 @@ async def test_a_resp3_target_gets_push_messages(client, neighbour, other):
     assert (Pushed, [b"invalidate", [b"a"]]) == (type(told), told)
 
 
+@pytest.mark.long
 async def test_a_resp2_target_that_has_not_subscribed_gets_only_its_replies(client, neighbour):
     neighbour.id = await neighbour("CLIENT", "ID")
     await redirect(client, neighbour, "BCAST")
@@ -127,6 +128,7 @@ async def test_a_resp3_client_is_told_that_its_target_has_closed(redis, client, 
     assert [b"invalidate", None] == await client.heard()
 
 
+@pytest.mark.long
 async def test_a_new_target_clears_its_cache_after_the_old_one_has_closed(redis, client, other, target):
     await redirect(client, target)
     await client("MGET", "a", "b")

@@ -11,6 +11,7 @@ from mufakat_server.services.cache.replicated.commands import Delete, Put
 from mufakat_server.services.protocols.redis.commands import keyspace
 from mufakat_server.services.protocols.redis.commands.keyspace import CURSOR_BASE, ranges_of, scan_page
 from tests.services.cache.tools import NODES, Log, copy
+from tests.tiers import seeds
 
 #: Two keys with the same checksum.
 TWINS = ("plumless", "buckeroo")
@@ -76,7 +77,7 @@ def test_other_keys_add_no_calls_to_the_scan_of_a_few_keys(monkeypatch):
     assert (len(pages), sum(map(len, pages))) == (11, 30)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@seeds(13, nightly=27)
 def test_a_scan_ends_and_misses_no_key_while_keys_change_and_replicas_alternate(monkeypatch, seed):
     random, numbers = Random(seed), count()
     monkeypatch.setattr(keyspace, "SCANNED_MAX", 25)

@@ -4,12 +4,14 @@ import asyncio
 import gc
 from itertools import product
 
+import pytest
+
 from mufakat_server.services.cache.replicated.tables.scripts import digest_of
 from mufakat_server.services.protocols.redis.scripts import lua
 from tests.services.protocols.redis.script_tools import set_limits
 from tests.services.protocols.redis.test_differential import redis_server, typed
 from tests.services.protocols.redis.tools import Refused
-from tests.services.tiers import needs_redis
+from tests.tiers import needs_redis
 
 #: Maps a script to its reply. Each script gets the keys "a" and "b" and the arguments "x" and "7".
 REPLIES = {
@@ -96,6 +98,7 @@ async def test_a_script_replies_like_in_redis(client):
         await client("FLUSHALL")
 
 
+@pytest.mark.long
 @needs_redis
 async def test_setresp_selects_the_same_reply_types_as_in_redis(client, tmp_path):
     commands = (
@@ -176,6 +179,7 @@ async def test_scripts_of_one_transaction_share_one_time_limit(client, short_lon
         assert "too long in total" in replies[-1][-1]
 
 
+@pytest.mark.long
 async def test_an_interpreter_that_is_replaced_is_freed_at_once(client, short_long_runs):
     """The memory must be freed without Python's garbage collector, which rarely visits old objects."""
     gc.disable()

@@ -5,6 +5,8 @@ import pytest
 from tests.services.protocols.redis.lua_fuzz.generator import generate
 from tests.services.protocols.redis.lua_fuzz.process import Crash, run_in_child
 
+pytestmark = pytest.mark.long
+
 NAMES = ",".join(f"p{number}" for number in range(190))
 VARARGS = f"""
     local function f({NAMES}, --[[ comment ]] ...) return ... end
@@ -98,7 +100,6 @@ def test_generated_scripts_end_no_process():
     assert sum(not reply.startswith("-") for reply in replies) > 200
 
 
-@pytest.mark.long
 def test_generated_scripts_find_the_stack_overflow_if_its_guard_is_off():
     bug = "MISSING_ARGUMENTS_MAX = 1", "MISSING_ARGUMENTS_MAX = 250"
 

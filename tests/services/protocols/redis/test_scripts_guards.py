@@ -2,6 +2,7 @@
 
 from itertools import product
 
+import pytest
 from lupa.lua51 import LuaRuntime
 
 from mufakat_server.services.protocols.redis.scripts import lua
@@ -36,6 +37,7 @@ async def compare(client, text):
     assert await client("EVAL", SHOW + text, 0) == expected, text
 
 
+@pytest.mark.long
 async def test_rewritten_vararg_functions_keep_their_results_and_errors(client):
     for header, body, arguments in product(HEADERS, BODIES, ("", "1, 2", "1, nil, 3, 4, nil")):
         # `unpack` grows the stack, so that the missing arguments cannot harm stock Lua.

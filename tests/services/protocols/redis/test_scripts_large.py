@@ -25,6 +25,7 @@ def run(text, *arguments, keys=(), staged=None):
     return staged.interpreter.run(staged, text.encode(), digest_of(text.encode()), list(keys), list(arguments))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [30_000, pytest.param(1_000_000, marks=pytest.mark.nightly)])
 def test_many_arguments_enter_and_leave_a_script_with_pauses(count):
     words, staged = [b"job:%d" % number for number in range(count)], long_staged()
@@ -83,6 +84,7 @@ def random_reply(random, depth=0):
     return random.choice([items, named, replies.Members(named), replies.Pairs(named.items())])
 
 
+@pytest.mark.long
 def test_a_script_receives_the_same_value_with_and_without_resp(monkeypatch):
     random, staged = Random(1), long_staged()
     longest = {b"%d" % place: b"" for place in range(inputs.ITEMS_MAX)}
@@ -96,6 +98,7 @@ def test_a_script_receives_the_same_value_with_and_without_resp(monkeypatch):
         assert expected == run(text, staged=staged), reply
 
 
+@pytest.mark.long
 def test_a_script_handles_the_largest_value_and_returns_its_memory():
     value, staged = b"0123456789abcdef" * (2 << 20), long_staged()
 
@@ -127,6 +130,7 @@ def test_a_script_can_have_a_long_text():
     assert run("local n = 0 " + "n = n + 1 " * 100_000 + "return n") == 100_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lines", [300, pytest.param(6000, marks=pytest.mark.nightly)])
 def test_functions_of_long_strings_return_the_same_results_as_stock_lua(lines):
     text = f"""

@@ -121,6 +121,7 @@ ENDED = {
 }
 
 
+@pytest.mark.long
 async def test_a_script_is_bounded(client):
     """No script may prevent the node from serving other clients."""
     for text, error in ENDED.items():
@@ -135,6 +136,7 @@ def set_stopwatch(redis, stopwatch_s):
     views._interpreter = views.new_interpreter()
 
 
+@pytest.mark.long
 async def test_the_clock_is_read_between_expensive_operations(redis, client, monkeypatch):
     """No Lua operation may block the node's other clients for long."""
     # Each read of the thread's clock advances it by one millisecond.
@@ -157,6 +159,7 @@ async def test_the_clock_is_read_between_expensive_operations(redis, client, mon
         assert await client("EVAL", "return 1", 0) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "call",
     ["math.max(", "math.min(", "string.char(", "('%5d'):rep(300):format(", "bit.bor(", "struct.pack(('b'):rep(300),"],
@@ -244,6 +247,7 @@ async def test_scripts_can_call_only_the_listed_c_functions(client):
     assert sorted(name.decode() for name in found) == sorted(IN_C.split())
 
 
+@pytest.mark.long
 async def test_memory_and_strings_are_bounded(client, monkeypatch):
     monkeypatch.setattr(lua, "TIME_MS_MAX", 1500)
     for text, said in (
@@ -281,6 +285,7 @@ async def test_garbage_does_not_count_as_memory(client, monkeypatch):
     assert await client("EVAL", "local s = ('x'):rep(1e6) for i = 1, 40 do local t = s .. i end return 1", 0) == 1
 
 
+@pytest.mark.long
 async def test_a_script_that_is_slow_to_compile_is_rejected(client):
     """The compiler searches for each name in the local variables of all enclosing functions."""
     names = ",".join(f"a{number}" for number in range(190))
@@ -290,6 +295,7 @@ async def test_a_script_that_is_slow_to_compile_is_rejected(client):
         assert "too long" in await client(*command)
 
 
+@pytest.mark.long
 async def test_one_call_in_a_script_can_use_many_large_values(redis, client):
     set_limits(redis, script_ms=1000)
     text = "redis.call('mset', 'a', ARGV[1], 'b', ARGV[1], 'c', ARGV[1]) return redis.call('mget', 'a', 'b', 'c')"

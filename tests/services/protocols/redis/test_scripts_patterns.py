@@ -50,6 +50,7 @@ def random_pattern(random: Random) -> str:
     return random.choice(["", "", "", "^"]) + "".join(parts) + random.choice(["", "", "", "$"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("always_in_lua", [False, True])
 @pytest.mark.parametrize("cases", [200, pytest.param(2_000, marks=pytest.mark.nightly)])
 async def test_pattern_functions_return_the_same_results_as_stock_lua(client, monkeypatch, cases, always_in_lua):

@@ -76,6 +76,7 @@ async def test_a_long_command_is_truncated_as_in_redis(client, slow):
     assert (len(words), words[2], words[-1]) == (32, b"x" * 128 + b"... (1 more bytes)", b"... (12 more arguments)")
 
 
+@pytest.mark.long
 async def test_waiting_for_data_is_not_slowness(client, slow):
     assert await client("blpop", "empty", 0.3) is None
 
@@ -136,6 +137,7 @@ async def test_reset_ends_monitoring(client, neighbour):
     assert await client("ping") == "PONG"
 
 
+@pytest.mark.long
 async def test_a_monitor_that_does_not_read_is_disconnected(redis, client, neighbour, monkeypatch):
     monkeypatch.setattr(monitors, "UNSENT_BYTES_MAX", 1_000)
     await client("monitor")

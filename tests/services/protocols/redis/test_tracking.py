@@ -145,6 +145,7 @@ async def test_a_full_tracking_table_invalidates_the_oldest_key(monkeypatch, kee
     assert forget(b"a") == await keeper.heard()
 
 
+@pytest.mark.long
 async def test_too_many_pending_invalidations_invalidate_all_keys(monkeypatch, keeper, other):
     monkeypatch.setattr(tracking, "CHANGED_BYTES_MAX", 2 * tracking.CHANGED_OVERHEAD_BYTES)
     await keeper("MGET", "a", "b", "c")

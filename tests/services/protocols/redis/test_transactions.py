@@ -25,6 +25,7 @@ async def test_a_change_to_a_watched_key_aborts_the_transaction(client, other):
 TRANSACTION = (("MULTI",), ("SET", "x", 1), ("EXEC",))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("commands", "reply"),
     [

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import Any
 
 import boto3
@@ -19,10 +19,16 @@ class Sqs:
 
     def __init__(self, port: int, node: LoneNode, host: Any) -> None:
         self.port = port
-        self._client = client_of(port)
         self.node = node
         self.host = host
-        self.exceptions = self._client.exceptions
+
+    @cached_property
+    def _client(self) -> Any:
+        return client_of(self.port)
+
+    @property
+    def exceptions(self) -> Any:
+        return self._client.exceptions
 
     def __getattr__(self, operation: str) -> Any:
         return partial(ask, getattr(self._client, operation))

@@ -32,6 +32,7 @@ def target(operation):
     return {"X-Amz-Target": f"AmazonSQS.{operation}"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("chunked", [None, True])
 async def test_json_that_escapes_every_character(sqs, chunked):
     """The encoders of Go and .NET write six bytes for `<`."""
@@ -43,6 +44,7 @@ async def test_json_that_escapes_every_character(sqs, chunked):
     assert await sqs.bodies(url) == [BODY] * 8
 
 
+@pytest.mark.long
 async def test_query_protocol_that_escapes_every_character(sqs):
     url = await sqs.queue()
     fields = {"Action": "SendMessageBatch", "QueueUrl": url}

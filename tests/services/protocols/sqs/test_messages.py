@@ -8,6 +8,7 @@ from mufakat_server.services.queue.replicated import delays
 from tests.services.protocols.sqs.server import Sqs
 
 
+@pytest.mark.long
 async def test_message_is_received_as_it_was_sent(sqs: Sqs) -> None:
     url = await sqs.queue()
     attributes = {

@@ -2,11 +2,14 @@
 
 from typing import Any
 
+import pytest
 from botocore import xform_name
 from botocore.model import OperationModel
 
 from tests.services.protocols.sqs.requests import MODEL
 from tests.services.protocols.sqs.server import Sqs
+
+pytestmark = pytest.mark.long
 
 ACCOUNT = "000000000000"
 FIFO_ONLY = {"MessageDeduplicationId", "MessageGroupId", "ReceiveRequestAttemptId"}

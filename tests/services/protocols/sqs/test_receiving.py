@@ -144,6 +144,7 @@ async def test_lagging_node_accepts_the_handle_of_a_moved_message(sqs, monkeypat
     assert moved["MessageId"] == message["MessageId"]
 
 
+@pytest.mark.long
 def test_sqs_clients_have_120000_messages_in_flight_until_the_limit_is_set():
     queue = Driver()
     for _ in range(121):
@@ -159,6 +160,7 @@ def test_sqs_clients_have_120000_messages_in_flight_until_the_limit_is_set():
     assert count(Receive("jobs", 1_000)) == 20_000
 
 
+@pytest.mark.long
 async def test_long_poll_waits_at_the_limit_until_a_message_is_deleted(sqs, monkeypatch):
     monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
     limit_in_flight(sqs, 1)
@@ -174,6 +176,7 @@ async def test_long_poll_waits_at_the_limit_until_a_message_is_deleted(sqs, monk
     assert sqs.node.proposed - proposed < 250, "one proposal per check, not a busy loop"
 
 
+@pytest.mark.long
 async def test_long_poll_survives_the_loss_of_the_leader(sqs):
     """An SDK would retry, but Celery workers exit on any 5xx response."""
 

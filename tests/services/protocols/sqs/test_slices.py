@@ -25,6 +25,7 @@ async def poll(sqs: Sqs, url: str, waited: str) -> tuple[str | None, list[str]]:
         return response.headers.get("X-Accel-Redirect"), [each["Body"] for each in messages]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("waited", "location"), [("0.000", AGAIN), ("19.7", AGAIN), ("19.9", None), ("25", None)])
 async def test_empty_poll_is_continued_until_its_whole_wait_is_over(sqs: Sqs, waited, location) -> None:
     assert await poll(sqs, await sqs.queue(), waited) == (location, [])
@@ -37,6 +38,7 @@ async def test_message_ends_the_poll(sqs: Sqs) -> None:
     assert await poll(sqs, url, "0.000") == (None, ["1"])
 
 
+@pytest.mark.long
 async def test_slice_that_ends_during_a_dequeue_requeues_the_message(sqs: Sqs) -> None:
     url = await sqs.queue()
     await sqs.send_message(QueueUrl=url, MessageBody="1")

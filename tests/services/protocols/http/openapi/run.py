@@ -13,35 +13,20 @@ import argparse
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.cluster.tools import free_node_port, is_ready, wait_until
+from tests.cluster.tools import single_node
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[4]
 TOKEN = "a-token-of-an-operator"
-#: Startup timeout. It is generous because tests may run at low priority on a busy host.
-READY_SECONDS_MAX = 120
 
 
-@contextmanager
-def node(folder: Path) -> Iterator[int]:
-    """Starts one node with all services and token authentication. Yields its client port."""
-    port = free_node_port()
-    settings = {"CLUSTER": f"node1=127.0.0.1:{port}", "DATA_DIR": str(folder), "AUTH_TOKENS": f"admin:{TOKEN}"}
-    environ = {"PATH": os.environ["PATH"], **{f"MUFAKAT_{name}": text for name, text in settings.items()}}
-    with (folder / "log").open("wb") as log:
-        command = (Path(sys.executable).with_name("mufakat"), "serve")
-        process = subprocess.Popen(command, env=environ, stdout=log, stderr=log)
-    try:
-        wait_until(lambda: is_ready(port), timeout_seconds=READY_SECONDS_MAX, what="the node is ready")
-        yield port
-    finally:
-        process.kill()
-        process.wait()
+def node(folder: Path) -> AbstractContextManager[int]:
+    """Runs one node with token authentication."""
+    return single_node(folder, auth_tokens=f"admin:{TOKEN}")
 
 
 def run(port: int, *options: str) -> subprocess.CompletedProcess[str]:

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from aiohttp import web
 from jsonschema import Draft202012Validator
-from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
@@ -38,6 +37,9 @@ def is_valid(body: Any, schema: Mapping[str, Any]) -> bool:
 
 @pytest.mark.long
 def test_the_document_is_valid_openapi_3_1():
+    # `make test` does not install this package.
+    from openapi_spec_validator import OpenAPIV31SpecValidator
+
     assert [error.message for error in OpenAPIV31SpecValidator(described()).iter_errors()] == []
 
 
@@ -121,6 +123,7 @@ def app_of(groups: str) -> web.Application:
     return application(NodeContext(settings=settings, metrics=Metrics(), boot="b", nodes={}), OPERATIONS)
 
 
+@pytest.mark.long
 async def test_every_node_serves_the_same_document_with_an_etag_and_without_a_token():
     """The docs page loads the document and has no token."""
     async with serving(app_of("lock")) as one, serving(app_of("queue,cache")) as other:

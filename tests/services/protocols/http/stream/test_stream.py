@@ -88,6 +88,7 @@ async def test_a_disconnect_cancels_the_waiting_requests(served, is_polite):
     assert served.toys.waiting == 0
 
 
+@pytest.mark.long
 async def test_an_internal_error_hides_its_traceback_and_responses_are_counted(served):
     socket = await served.connect()
     await ask(socket, [1, "lock.fail"], [2, "lock.echo"], [3, "lock.echo", {"txt": 1}])
@@ -256,6 +257,7 @@ async def test_a_token_can_be_sent_as_a_subprotocol():
     assert socket._response.headers["Sec-WebSocket-Protocol"] == SUBPROTOCOL
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not which("node"), reason="Node.js is not here")
 async def test_the_documented_javascript_encodes_a_token_correctly():
     """The standard base64 encoding of this token contains characters that are invalid in a subprotocol name."""

@@ -83,7 +83,7 @@ async def fail(call: Call, body: Nothing) -> Answer:
     raise ZeroDivisionError
 
 
-@toys.events("lock.numbers", get("/lock/numbers"), of={"number": Number}, example={"count": 3})
+@toys.events("lock.numbers", get("/lock/numbers"), of={"number": Number}, example={"count": 3}, refuses=["stopping"])
 async def numbers(call: Call, body: WatchBody) -> AsyncIterator[list[Event]]:
     """Emits numbers as events, ten at a time."""
     toy = call.context.parts[Toys]

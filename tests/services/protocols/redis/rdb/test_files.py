@@ -15,7 +15,7 @@ from mufakat_server.services.protocols.redis.rdb.payloads import decode
 from mufakat_server.services.protocols.redis.rdb.values import ZERO_ID, Delivery
 from tests.services.protocols.redis.rdb.random_values import random_values, stream_id
 from tests.services.protocols.redis.rdb.samples import LATER_MS, PLAIN, RECORDED, STREAM_COMMANDS, TIMED, real_server
-from tests.services.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
+from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
 SERVERS = ["redis-6.2", "redis-7.0", "redis-7.4", "redis-8.8", "valkey-9"]
 

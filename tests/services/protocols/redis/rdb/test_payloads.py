@@ -24,7 +24,7 @@ from mufakat_server.services.protocols.redis.rdb.values import (
 )
 from tests.services.protocols.redis.rdb.random_values import random_values, stream_id
 from tests.services.protocols.redis.rdb.samples import sealed
-from tests.services.tiers import seeds
+from tests.tiers import seeds
 
 ONE = stream_id(1, 0)
 ENTRIES = {ONE: (b"a", b"b")}

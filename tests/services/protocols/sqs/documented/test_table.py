@@ -11,6 +11,13 @@ from tests.services.protocols.sqs.requests import MODEL
 from tests.services.protocols.sqs.server import ask, client_of
 
 ROWS = [*queues.ROWS, *messages.ROWS]
+#: The queues that exist before each row, with their attributes.
+QUEUES = {
+    "jobs": {},
+    "dead": {},
+    "jobs.fifo": {"FifoQueue": "true", "ContentBasedDeduplication": "true"},
+    "plain.fifo": {"FifoQueue": "true"},
+}
 
 
 class Run:
@@ -55,13 +62,12 @@ def compared_part(answer, expected):
     return answer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row.operation}: {row.name} ({row.source})")
 async def test_documented_behaviour(sqs, row):
-    for name in ("jobs", "dead"):
-        await sqs.queue(name)
-    await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true")
-    await sqs.queue("plain.fifo", FifoQueue="true")
     run = Run(sqs)
+    for name, attributes in QUEUES.items():
+        await run.step("CreateQueue", {"QueueName": name, "Attributes": attributes})
     *earlier, last = (*row.before, (row.operation, row.input), *([row.check] if row.check else ()))
     for step in earlier:
         await run.step(*step)

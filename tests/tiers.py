@@ -1,4 +1,4 @@
-"""Marks that decide when a test runs: in the `nightly` tier, or only if Redis is installed."""
+"""Marks that decide when a test runs: in a later tier, or only if Redis is installed."""
 
 import os
 import shutil
@@ -19,6 +19,12 @@ STREAM_AT_NIGHT = pytest.mark.parametrize(
 
 
 def seeds(always: int, nightly: int) -> pytest.MarkDecorator:
-    """Runs a test with `always` seeds in `make test`, and with `nightly` further seeds at night."""
+    """Runs a test with one seed in `make test`, `always` seeds in `.ci/run`, and `nightly` more at night."""
+    gate = [pytest.param(seed, marks=pytest.mark.long) for seed in range(1, always)]
     further = [pytest.param(seed, marks=pytest.mark.nightly) for seed in range(always, always + nightly)]
-    return pytest.mark.parametrize("seed", [*range(always), *further])
+    return pytest.mark.parametrize("seed", [0, *gate, *further])
+
+
+def long_unless(is_main: bool) -> list[pytest.MarkDecorator]:
+    """Returns the `marks` of a parameter that `make test` runs only if `is_main` is true."""
+    return [] if is_main else [pytest.mark.long]

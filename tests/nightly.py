@@ -1,0 +1,100 @@
+"""Runs the nightly tier, or some of its named parts: `make test-nightly PART="docker bugs"`.
+
+A part takes at most `PART_MINUTES_MAX` on two processors. A failed part does not stop the later ones.
+"""
+
+import argparse
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+PART_MINUTES_MAX = 20
+
+Command = tuple[str, ...]
+
+
+def make(words: str) -> Command:
+    return ("make", "--no-print-directory", *words.split())
+
+
+def module(words: str) -> Command:
+    return (sys.executable, "-m", *words.split())
+
+
+def marked_tests(*arguments: str) -> Command:
+    return (*module("pytest --numprocesses auto --dist loadgroup --tier nightly"), *arguments)
+
+
+def with_dependencies(name: str, *, resolution: str) -> list[Command]:
+    """Runs the main tests in an environment of its own, with other versions of the packages that users install."""
+    venv = f"build/{name}"
+    wanted = "-r pyproject.toml -r clients/python/pyproject.toml --extra certs,celery,dogpile,taskiq"
+    return [
+        make(f"VENV={venv} {venv}/.installed-test"),
+        module(f"uv pip install --python {venv} --upgrade --only-binary :all: --resolution {resolution} {wanted}"),
+        make(f"VENV={venv} test"),
+    ]
+
+
+#: The parts that run the `nightly` tests of some folders in tests/. The part `services` runs those of all others.
+FOLDERS = {
+    "clusters": ("cluster", "deployment", "monitoring", "packaging"),
+    "library": ("library", "browser", "powershell"),
+    "clients": ("redis_clients", "sqs_clients"),
+}
+
+PARTS: dict[str, Sequence[Command]] = {
+    "services": [marked_tests(*(f"--ignore=tests/{name}" for names in FOLDERS.values() for name in names))],
+    **{part: [marked_tests(*(f"tests/{name}" for name in names))] for part, names in FOLDERS.items()},
+    "seeds": [
+        module("tests.simulation --core --seed 61 --seeds 940"),
+        module("tests.simulation --seed 8 --seeds 193"),
+        module("tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000"),
+    ],
+    "cache-seeds": [
+        module("tests.simulation --transactions --seed 6 --seeds 495"),
+        module("tests.simulation --mixed --seed 6 --seeds 495"),
+    ],
+    "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
+    "docker": [make("test-docker")],
+    "kubernetes": [module("pytest tests/deployment/nine_pods.py tests/deployment/tls_pods.py")],
+    "redis": [make("test-redis")],
+    "oldest": with_dependencies("oldest", resolution="lowest-direct"),
+    "newest": with_dependencies("newest", resolution="highest"),
+}
+
+
+def run_part(name: str) -> tuple[bool, str]:
+    """Returns whether all commands of the part passed, and its line of the summary."""
+    began = time.monotonic()
+    codes = [subprocess.run(command, cwd=ROOT).returncode for command in PARTS[name]]
+    minutes = (time.monotonic() - began) / 60
+    note = f" (over {PART_MINUTES_MAX} minutes; split this part)" if minutes > PART_MINUTES_MAX else ""
+    return not any(codes), f"{name:<12} {minutes:5.1f} min  {'FAILED' if any(codes) else 'passed'}{note}"
+
+
+def main(words: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.nightly")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"default: all of {', '.join(PARTS)}")
+    parser.add_argument("--list", action="store_true", help="print the names of the parts as JSON")
+    arguments = parser.parse_args(words)
+    if arguments.list:
+        print(json.dumps([*PARTS]))
+        return 0
+    names = arguments.parts or [*PARTS]
+    if unknown := [name for name in names if name not in PARTS]:
+        parser.error(f"there is no part `{unknown[0]}`; choose from {', '.join(PARTS)}")
+    results = []
+    for number, name in enumerate(names, 1):
+        print(f"Part {number} of {len(names)}: {name}", flush=True)
+        results.append(run_part(name))
+    print("", *(line for _, line in results), sep="\n")
+    return 0 if all(has_passed for has_passed, _ in results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

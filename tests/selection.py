@@ -1,0 +1,63 @@
+"""A pytest plugin that selects a tier (`--tier`), and assigns the tests to xdist workers.
+
+Each worker imports every module that it collects, which takes longer than most tests. So `--tier` does not collect a
+module whose `pytestmark` puts it in a later tier. Such a module may import packages that `make test` lacks.
+"""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+#: The marks of the tiers after `main`, in order. A test belongs to the last tier whose mark it has.
+MARKS = ("long", "nightly", "docker")
+TIERS = ("main", *MARKS)
+#: `free_port_offset` gives disjoint ports to this many workers.
+WORKERS_MAX = 10
+#: The `cluster` tests of these folders run on a second worker. One worker would need too long for all of them.
+SECOND_WORKER = ("tests/access/", "tests/browser/", "tests/monitoring/", "tests/packaging/", "tests/released/")
+#: These modules take the longest. They start early, so that the run does not end with one busy worker.
+SLOWEST = ("test_campaign.py", "test_requests.py", "test_entry_costs.py")
+
+_MODULE_MARKS = re.compile(r"^pytestmark = (.*(?:\n .*)*)", re.MULTILINE)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=TIERS, help="run only the tests of this tier; see docs/testing.md")
+
+
+def tier_of(marks: set[str]) -> int:
+    return max((TIERS.index(mark) for mark in MARKS if mark in marks), default=0)
+
+
+def first_tier_in(path: Path) -> int:
+    """Returns the first tier in which a module or a folder can have tests."""
+    if path.is_dir():
+        return min(map(first_tier_in, path.rglob("test_*.py")), default=0)
+    marks = _MODULE_MARKS.search(path.read_text("utf-8")) if path.match("test_*.py") else None
+    return tier_of({*re.findall(r"pytest\.mark\.(\w+)", marks[1] if marks else "")})
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    tier = config.getoption("tier")
+    return True if tier and first_tier_in(collection_path) > TIERS.index(tier) else None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Schedules the `cluster` tests first and on few workers, because they are sensitive to timing."""
+    if tier := config.getoption("tier"):
+        items[:] = [item for item in items if TIERS[tier_of({mark.name for mark in item.iter_markers()})] == tier]
+    items.sort(key=lambda item: (item.get_closest_marker("cluster") is None, item.path.name not in SLOWEST))
+    for item in items:
+        group = str(item.path)
+        if item.get_closest_marker("cluster"):
+            group = "more clusters" if item.nodeid.startswith(SECOND_WORKER) else "clusters"
+        item.add_marker(pytest.mark.xdist_group(group))
+
+
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Uses a worker for each CPU. The later tiers get one more, because many of their tests mostly wait."""
+    return min((os.cpu_count() or 1) + (config.getoption("tier") != "main"), WORKERS_MAX)
