@@ -46,6 +46,11 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+def pytest_sessionfinish() -> None:
+    """pytest collects garbage five more times at its exit. That takes so long that xdist interrupts its workers."""
+    gc.freeze()
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Lowers the CPU priority of other workers in favor of the `cluster` tests."""
     if WORKER_VARIABLE in os.environ and not item.get_closest_marker("cluster") and not os.nice(0):

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from mufakat_server.services.tools.launcher.home import Home
-from tests.cluster.tools import ROOT, kill_nodes_of
+from tests.cluster.tools import NO_PUBLIC_CAS, ROOT, kill_nodes_of
 
 #: Timeout of one command. `make up` fails after 90 seconds without progress.
 COMMAND_SECONDS_MAX = 100.0
@@ -145,7 +145,7 @@ def shell_for_make(home: Path, offset: int, topology: str = "combined") -> Itera
     firsts = (8001, 8001, 8001) if topology == "combined" else (8000, 8100, 8200)
     ports = {f"8{group}0{place}": str(firsts[group] + offset + place) for group in range(3) for place in range(3)}
     try:
-        with DocRunner({"PATH": os.environ["PATH"], **environ}, ports) as reader:
+        with DocRunner({"PATH": os.environ["PATH"], **NO_PUBLIC_CAS, **environ}, ports) as reader:
             yield reader
     finally:
         kill_nodes_of(Home(home))

@@ -45,6 +45,9 @@ COMMAND = (sys.executable, "-m", "mufakat_server.services.cli")
 #: The command that starts a stub node.
 STUB = (sys.executable, str(Path(__file__).with_name("stub_node.py")))
 
+#: Test nodes need no public certificates. aiohttp would load them on import, which is a tenth of a node's start.
+NO_PUBLIC_CAS = {"SSL_CERT_FILE": os.devnull}
+
 #: Keeps the ports of test clusters below the range of ephemeral ports.
 PORT_OFFSET_MAX = 14_000
 #: Names the pytest-xdist worker (gw0, gw1, ...). It is unset without xdist.
@@ -102,7 +105,8 @@ def wait_until(condition: Callable[[], Any], *, timeout_seconds: float = WITHIN_
 @contextmanager
 def cluster_in(folder: Path, environ: Mapping[str, str] | None = None, **options: Any) -> Iterator[LauncherContext]:
     """Yields the surroundings for a cluster in `folder`, with `PATH` and `environ`. Kills all its nodes on exit."""
-    surroundings = LauncherContext(Home(folder), {"PATH": "/usr/bin:/bin", **(environ or {})}, **options)
+    variables = {"PATH": "/usr/bin:/bin", **NO_PUBLIC_CAS, **(environ or {})}
+    surroundings = LauncherContext(Home(folder), variables, **options)
     try:
         yield surroundings
     finally:
@@ -194,7 +198,7 @@ def single_node(folder: Path, **settings: str) -> Iterator[int]:
     port = free_node_port()
     given = {"cluster": f"node1=127.0.0.1:{port}", "data_dir": str(folder), "log_level": "error", **settings}
     environ = {"PATH": os.environ["PATH"], **{f"MUFAKAT_{name.upper()}": text for name, text in given.items()}}
-    with subprocess.Popen([*COMMAND, "serve"], env=environ, cwd=ROOT) as process:
+    with subprocess.Popen([*COMMAND, "serve"], env=environ | NO_PUBLIC_CAS, cwd=ROOT) as process:
         try:
             wait_until(lambda: is_ready(port), timeout_seconds=START_SECONDS_MAX, what="the node is ready")
             yield port

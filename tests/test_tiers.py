@@ -1,0 +1,63 @@
+"""Tests that each test runs in exactly one tier, and that the nightly runner reports a failed part."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests import nightly, selection
+
+MODULES = {
+    "test_mixed.py": (
+        "def test_main(): pass\n"
+        "@pytest.mark.long\ndef test_long(): pass\n"
+        "@pytest.mark.long\n@pytest.mark.nightly\ndef test_nightly(): pass\n"
+    ),
+    "slow/conftest.py": "print('imported slow')\n",
+    "slow/test_slow.py": "pytestmark = [\n    pytest.mark.cluster,\n    pytest.mark.long,\n]\ndef test_module(): 0\n",
+    "test_image.py": "pytestmark = pytest.mark.docker\ndef test_docker(): pass\n",
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("tier", "tests"),
+    [("main", ["main"]), ("long", ["module", "long"]), ("nightly", ["nightly"]), ("docker", ["docker"])],
+)
+def test_a_tier_runs_only_its_own_tests(tier, tests, tmp_path):
+    (tmp_path / "slow").mkdir()
+    for name, text in MODULES.items():
+        (tmp_path / name).write_text(f"import pytest\n{text}")
+    shutil.copy(selection.__file__, tmp_path)
+    command = [sys.executable, "-m", "pytest", "-p", "selection", "--tier", tier, "--collect-only", "-qs"]
+    environ = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONWARNINGS": "ignore"}
+
+    printed = subprocess.check_output([*command, "--disable-warnings"], cwd=tmp_path, env=environ, text=True)
+
+    assert [line.partition("::test_")[2] for line in printed.splitlines() if "::" in line] == tests
+    assert ("imported slow" in printed) == (tier != "main")
+
+
+def test_a_failed_nightly_part_fails_the_run_but_does_not_stop_it(monkeypatch, capsys):
+    monkeypatch.setattr(nightly, "PARTS", {"first": [("false",), ("true",)], "second": [("true",)]})
+
+    assert (nightly.main([]), nightly.main(["second"])) == (1, 0)
+
+    results = [line.split()[::3] for line in capsys.readouterr().out.splitlines() if " min " in line]
+    assert results == [["first", "FAILED"], ["second", "passed"], ["second", "passed"]]
+
+
+def test_a_mistyped_nightly_part_runs_nothing(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        nightly.main(["bugs", "dokcer"])
+
+    printed = capsys.readouterr()
+    assert printed.out == "" and "there is no part `dokcer`" in printed.err
+
+
+def test_the_testing_page_names_every_nightly_part():
+    page = (Path(__file__).parents[1] / "docs" / "testing.md").read_text("utf-8")
+
+    assert [name for name in nightly.PARTS if f"`{name}`" not in page.partition("## Nightly parts")[2]] == []
