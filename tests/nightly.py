@@ -5,6 +5,7 @@ A part takes at most `PART_MINUTES_MAX` on two processors. A failed part does no
 
 import argparse
 import json
+import os
 import subprocess
 import sys
 import time
@@ -71,7 +72,9 @@ PARTS: dict[str, Sequence[Command]] = {
 def run_part(name: str) -> tuple[bool, str]:
     """Returns whether all commands of the part passed, and its line of the summary."""
     began = time.monotonic()
-    codes = [subprocess.run(command, cwd=ROOT).returncode for command in PARTS[name]]
+    # Otherwise `docker` would pass without an engine.
+    environ = {**os.environ, "PYTEST_ADDOPTS": f"-rfEs --no-empty-run {os.environ.get('PYTEST_ADDOPTS', '')}"}
+    codes = [subprocess.run(command, cwd=ROOT, env=environ).returncode for command in PARTS[name]]
     minutes = (time.monotonic() - began) / 60
     note = f" (over {PART_MINUTES_MAX} minutes; split this part)" if minutes > PART_MINUTES_MAX else ""
     return not any(codes), f"{name:<12} {minutes:5.1f} min  {'FAILED' if any(codes) else 'passed'}{note}"

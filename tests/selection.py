@@ -25,6 +25,7 @@ _MODULE_MARKS = re.compile(r"^pytestmark = (.*(?:\n .*)*)", re.MULTILINE)
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", choices=TIERS, help="run only the tests of this tier; see docs/testing.md")
+    parser.addoption("--no-empty-run", action="store_true", help="fail if all tests are skipped")
 
 
 def tier_of(marks: set[str]) -> int:
@@ -61,3 +62,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """Uses a worker for each CPU. The later tiers get one more, because many of their tests mostly wait."""
     return min((os.cpu_count() or 1) + (config.getoption("tier") != "main"), WORKERS_MAX)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    config = session.config
+    # Only the controller of the xdist workers knows all results.
+    if not config.getoption("no_empty_run") or hasattr(config, "workerinput"):
+        return
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    if session.exitstatus == pytest.ExitCode.OK and not reporter.stats.get("passed"):
+        reporter.write_line("\nAll tests were skipped. `-rs` shows why.")
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED

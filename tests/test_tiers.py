@@ -40,6 +40,16 @@ def test_a_tier_runs_only_its_own_tests(tier, tests, tmp_path):
     assert ("imported slow" in printed) == (tier != "main")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("body", "code"), [("pass", 0), ("pytest.skip()", 1)])
+def test_a_run_in_which_all_tests_are_skipped_can_fail(body, code, tmp_path):
+    (tmp_path / "test_one.py").write_text(f"import pytest\ndef test_one(): {body}\n")
+    shutil.copy(selection.__file__, tmp_path)
+    command = [sys.executable, "-m", "pytest", "-p", "selection", "--no-empty-run"]
+
+    assert subprocess.run(command, cwd=tmp_path, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}).returncode == code
+
+
 def test_a_failed_nightly_part_fails_the_run_but_does_not_stop_it(monkeypatch, capsys):
     monkeypatch.setattr(nightly, "PARTS", {"first": [("false",), ("true",)], "second": [("true",)]})
 

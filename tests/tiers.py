@@ -1,6 +1,7 @@
-"""Marks that decide when a test runs: in a later tier, or only if Redis is installed."""
+"""Marks that decide when a test runs: in a later tier, or only if the host has what it needs."""
 
 import os
+import select
 import shutil
 
 import pytest
@@ -12,6 +13,9 @@ needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis
 #: The path of a `redis-server` 7.4, the version that nodes claim. Debian has 7.0; conda-forge has 7.4.
 REDIS_7_4 = os.environ.get("TEST_REDIS_7_4", "")
 needs_redis_7_4 = pytest.mark.skipif(not REDIS_7_4, reason="TEST_REDIS_7_4 names no redis-server")
+needs_pollrdhup = pytest.mark.skipif(
+    not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close before the data is read"
+)
 #: For a large table that does not depend on the transport. It replaces the `over` fixture.
 STREAM_AT_NIGHT = pytest.mark.parametrize(
     "over", [pytest.param(over_http, id="http"), pytest.param(OverStream, id="stream", marks=pytest.mark.nightly)]

@@ -48,9 +48,8 @@ jobs:
           sudo systemctl stop nginx haproxy
           sudo gem install redis-client
           sudo env "PATH=$PATH" pwsh -Version
-      # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
-      # The runner has Miniconda in the folder $CONDA.
-      - run: sudo env "PATH=$PATH" "MAMBA=$CONDA/bin/conda" PYTEST_ADDOPTS=-rfEs make test-nightly "PART=$PART"
+      # Network namespaces and mounts need root. The runner has Miniconda in the folder $CONDA.
+      - run: sudo env "PATH=$PATH" "MAMBA=$CONDA/bin/conda" make test-nightly "PART=$PART"
         env:
           PART: ${{ matrix.part }}
 

@@ -23,6 +23,7 @@ from mufakat_server.common.net.middleware import request_middleware, shown_path
 from mufakat_server.common.telemetry.logs import SparseLog
 from mufakat_server.common.telemetry.metrics import Metrics
 from tests.helpers import eventually, serving
+from tests.tiers import needs_pollrdhup
 
 BODY_BYTES_MAX = 1_310_720
 
@@ -473,7 +474,7 @@ async def test_requests_are_counted_by_template_never_by_path():
     assert 'http_request_seconds_count{method="POST",route="/options",status="200"} 3.0\n' in page
 
 
-@pytest.mark.parametrize("hangs_up", [True, False])
+@pytest.mark.parametrize("hangs_up", [pytest.param(True, marks=needs_pollrdhup), False])
 async def test_a_disconnect_is_detected_before_the_event_loop_reports_it(hangs_up: bool) -> None:
     """The node can then undo an operation for a client that will not receive the response."""
     seen: list[bool] = []

@@ -92,6 +92,7 @@ def test_killed_test_run_leaves_no_process():
     assert not folder.exists()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 async def test_cancelled_start_leaves_no_process(monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     starting = asyncio.create_task(mufakat.testing.cluster().__aenter__())

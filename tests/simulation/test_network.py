@@ -8,6 +8,7 @@ import pytest
 
 from mufakat_server.services.simulation.loop import Process, WorldLoop
 from mufakat_server.services.simulation.network import Network
+from mufakat_server.services.simulation.sockets import PROBING
 from mufakat_server.services.simulation.threads import SimulatedThreads
 from mufakat_server.services.simulation.transports import Sockets
 from tests.simulation.test_sockets import Recorder
@@ -77,6 +78,7 @@ def test_data_sent_over_a_cut_link_arrives_in_order_after_repair(pair: Pair) -> 
     assert server.received == b"one two"
 
 
+@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no TCP_USER_TIMEOUT")
 def test_data_after_a_lost_segment_never_arrives(pair: Pair) -> None:
     client, server = pair.ends
     pair.set_option(socket.TCP_USER_TIMEOUT, 500)
@@ -95,7 +97,7 @@ def test_data_after_a_lost_segment_never_arrives(pair: Pair) -> None:
 def test_keepalive_breaks_a_connection_over_a_cut_link(pair: Pair) -> None:
     client, server = pair.ends
     pair.set_option(socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET)
-    for option, seconds in ((socket.TCP_KEEPIDLE, 1), (socket.TCP_KEEPINTVL, 1), (socket.TCP_KEEPCNT, 2)):
+    for option, seconds in zip(PROBING, (1, 1, 2), strict=True):
         pair.set_option(option, seconds)
     pair.network.cut(pair.there, pair.context)
     pair.loop.run_for(2_900_000)

@@ -18,6 +18,7 @@ from mufakat_server.services.simulation.world import mufakat_world
 from tests.helpers import eventually
 from tests.services.cache.tools import coordinator
 from tests.services.cluster import Cluster
+from tests.tiers import needs_pollrdhup
 
 
 def token(cluster: Cluster, key: str = "k") -> int | None:
@@ -47,6 +48,7 @@ async def test_lease_is_returned_if_the_connection_closes_before_the_response(cl
     assert coordinator(cluster)._held_leases == {}
 
 
+@needs_pollrdhup
 async def test_lease_is_returned_if_the_client_hangs_up_just_before_the_write(cluster, monkeypatch):
     """Under load, the event loop may not have noticed the disconnect yet, so the write itself would succeed."""
     server = cluster.clients["node1"].server

@@ -1,7 +1,6 @@
 """Tests what happens to the commands of clients when their node stops, was paused, or wants them to reconnect."""
 
 import asyncio
-import select
 import socket
 
 import pytest
@@ -11,6 +10,7 @@ from mufakat_server.services.protocols.redis.connection import graceful_close
 from mufakat_server.services.protocols.redis.connection.abandoned_commands import AbandonedCommandDetector
 from tests.helpers import eventually
 from tests.services.protocols.redis.tools import said
+from tests.tiers import needs_pollrdhup
 
 pytestmark = pytest.mark.long
 
@@ -161,7 +161,7 @@ async def test_only_go_redis_connections_without_state_are_closed_to_change_the_
     assert ["PONG", "PONG", [b"pong", b""]] == [await each("PING") for each in (client, watcher, subscriber)]
 
 
-@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close before the data is read")
+@needs_pollrdhup
 @pytest.mark.parametrize(("paused_s", "value"), [(0.5, b"old"), (1.5, None)])
 async def test_a_command_that_was_given_up_during_a_pause_does_not_run(redis, listener, client, paused_s, value):
     detector, now_s = redis.cluster.hosts["node1"].parts[AbandonedCommandDetector], 0
