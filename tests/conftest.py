@@ -52,8 +52,10 @@ def pytest_sessionfinish() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Lowers the CPU priority of other workers in favor of the `cluster` tests."""
-    if WORKER_VARIABLE in os.environ and not item.get_closest_marker("cluster") and not os.nice(0):
+    """Lowers the CPU priority of other workers in favor of the `cluster` tests. The main tier has a CPU for each
+    worker, and a low priority would starve it on a busy host."""
+    is_crowded = WORKER_VARIABLE in os.environ and item.config.getoption("tier") != "main"
+    if is_crowded and not item.get_closest_marker("cluster") and not os.nice(0):
         os.nice(10)
 
 
