@@ -1,6 +1,6 @@
 """Runs the nightly tier, or some of its named parts: `make test-nightly PART="docker bugs"`.
 
-A part takes at most `PART_MINUTES_MAX` on two processors. A failed part does not stop the later ones.
+A part should take at most `PART_MINUTES_MAX` on two processors. A failed part does not stop the later ones.
 """
 
 import argparse
@@ -43,8 +43,10 @@ def with_dependencies(name: str, *, resolution: str) -> list[Command]:
 
 #: The parts that run the `nightly` tests of some folders in tests/. The part `services` runs those of all others.
 FOLDERS = {
-    "clusters": ("cluster", "deployment", "monitoring", "packaging"),
-    "library": ("library", "browser", "powershell"),
+    "clusters": ("cluster", "deployment", "packaging"),
+    "monitoring": ("monitoring",),
+    "library": ("library", "powershell"),
+    "browser": ("browser",),
     "clients": ("redis_clients", "sqs_clients"),
 }
 
