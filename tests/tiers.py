@@ -3,6 +3,7 @@
 import os
 import select
 import shutil
+import sys
 
 import pytest
 
@@ -13,6 +14,8 @@ needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis
 #: The path of a `redis-server` 7.4, the version that nodes claim. Debian has 7.0; conda-forge has 7.4.
 REDIS_7_4 = os.environ.get("TEST_REDIS_7_4", "")
 needs_redis_7_4 = pytest.mark.skipif(not REDIS_7_4, reason="TEST_REDIS_7_4 names no redis-server")
+needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+needs_loopback_range = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has several loopback addresses")
 needs_pollrdhup = pytest.mark.skipif(
     not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close before the data is read"
 )

@@ -17,6 +17,7 @@ import mufakat.testing
 from mufakat.testing import ClusterFailed
 from tests.cluster.tools import call, wait_until
 from tests.helpers import code_blocks, eventually
+from tests.tiers import needs_proc
 
 pytestmark = pytest.mark.cluster
 
@@ -28,6 +29,16 @@ with mufakat.testing.cluster(nodes=1) as nodes:
     sys.stdin.readline()
     nodes.freeze("node1")
     os.kill(os.getpid(), signal.SIGKILL)
+"""
+#: The same, but a shell replaces the node. It creates files without a pause.
+RUN_WITH_BUSY_NODE = """
+import os, pathlib, signal, subprocess, sys, mufakat
+script = pathlib.Path(mufakat.__file__).with_name("_guard.py")
+guard = subprocess.Popen([sys.executable, "-I", script, str(os.getpid()), sys.argv[1]], process_group=0)
+writing = 'mkdir "$0"; echo; i=0; while [ $i -lt 1000000 ]; do i=$((i + 1)); true > "$0/$((i % 2000))"; done'
+node = subprocess.Popen(["sh", "-c", writing, sys.argv[1]], stdout=subprocess.PIPE, process_group=guard.pid)
+node.stdout.readline()
+os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
@@ -78,6 +89,7 @@ def test_impossible_requests_fail_without_waiting():
         assert mk.queue("mail").stats()["ready"] == 1
 
 
+@needs_proc
 @pytest.mark.long
 def test_killed_test_run_leaves_no_process():
     """This includes a frozen node, which only SIGKILL can end."""
@@ -88,11 +100,21 @@ def test_killed_test_run_leaves_no_process():
     run.communicate(b"\n")
 
     assert run.returncode == -signal.SIGKILL
-    wait_until(lambda: not processes_of(folder))
-    assert not folder.exists()
+    wait_until(lambda: not processes_of(folder) and not folder.exists())
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@needs_proc
+@pytest.mark.long
+def test_guard_removes_the_files_that_a_node_writes_until_its_end(tmp_path):
+    folder = tmp_path / "nodes"
+
+    run = subprocess.run([sys.executable, "-c", RUN_WITH_BUSY_NODE, folder], timeout=60)
+
+    assert run.returncode == -signal.SIGKILL
+    wait_until(lambda: not processes_of(folder) and not folder.exists())
+
+
+@needs_proc
 async def test_cancelled_start_leaves_no_process(monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     starting = asyncio.create_task(mufakat.testing.cluster().__aenter__())
