@@ -2,12 +2,12 @@
 
 import os
 import socket
-import sys
 
 import pytest
 
 from bench import cpu_time
 from bench.soak import checks
+from tests.tiers import needs_proc
 
 MOMENTS = range(0, 721, 5)
 
@@ -30,7 +30,7 @@ def test_a_full_table_may_throttle_only_above_the_promised_rate(capacity, passed
     assert checks.throttling("sqs", history).passed is passed
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@needs_proc
 def test_a_listener_is_found_although_it_closes_a_file_during_the_search():
     """This process closes the descriptor with which it has listed its own files."""
     with socket.create_server(("127.0.0.1", 0)) as server:

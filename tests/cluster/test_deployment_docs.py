@@ -26,6 +26,7 @@ from mufakat_server.services.tools.launcher.backends.containers import OTHER_VOL
 from tests.cluster.doc_runner import DocRunner
 from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, is_ready, wait_until
 from tests.helpers import code_blocks
+from tests.tiers import needs_loopback_range
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -159,7 +160,7 @@ def test_single_host_container_uses_documented_settings_and_few_privileges():
     assert composed["volumes"].keys() <= OTHER_VOLUMES, "`mufakat down --wipe` would delete it"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="this machine has one loopback address only")
+@needs_loopback_range
 def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
     port = free_node_port()
     with contextlib.ExitStack() as nodes:
@@ -182,7 +183,7 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
             reader.read("security.md", begin=1, end=2)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="this machine has one loopback address only")
+@needs_loopback_range
 def test_documented_separated_topology_serves_all_services_through_one_address(tmp_path):
     offset = free_port_offset("separated")
     with contextlib.ExitStack() as nodes:

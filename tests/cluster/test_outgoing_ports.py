@@ -2,7 +2,6 @@
 
 import json
 import socket
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -23,11 +22,12 @@ from mufakat_server.services.tools.launcher.topology import COMBINED, SEPARATED,
 from tests.cluster.test_redis_ports import served
 from tests.cluster.tools import cluster_in, free_node_port, wait_until
 from tests.services.protocols.http.test_listeners import Greeters
+from tests.tiers import needs_proc
 
 pytestmark = [
     pytest.mark.cluster,
     pytest.mark.long,
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    needs_proc,
 ]
 
 
