@@ -1,8 +1,6 @@
 """The command line of the release program."""
 
 import argparse
-import os
-import shutil
 import signal
 import sys
 from pathlib import Path
@@ -33,9 +31,6 @@ def main() -> int:
             signal.signal(number, interrupt)
     try:
         plan = plan_release(ROOT, arguments.version, is_rehearsal=arguments.tests == "skip")
-        # The nightly tests need this program only after an hour.
-        if not plan.is_rehearsal and not shutil.which(os.environ.get("MAMBA", "micromamba")):
-            raise ReleaseError("The comparison with Redis needs micromamba. Install it, or set MAMBA=conda.")
         if not arguments.check:
             release(plan)
     except (ReleaseError, OSError) as error:

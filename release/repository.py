@@ -3,6 +3,7 @@
 Only `deliver` changes the developer's repository.
 """
 
+import os
 import shutil
 import time
 from contextlib import ExitStack
@@ -59,6 +60,9 @@ def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
         raise ReleaseError("HEAD is detached. Switch to the branch that should get the release commit.")
     if not is_rehearsal and plan.output.exists():
         raise ReleaseError(f"{plan.output} already exists. Move or delete it first.")
+    # The nightly tests need this program only after an hour.
+    if not is_rehearsal and not shutil.which(os.environ.get("MAMBA", "micromamba")):
+        raise ReleaseError("The comparison with Redis needs micromamba. Install it, or set MAMBA=conda.")
     return plan
 
 

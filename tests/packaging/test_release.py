@@ -32,6 +32,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(steps, "make_artifacts", make_artifacts)
     monkeypatch.setattr(steps, "SUITES", [("true",)])
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
+    monkeypatch.setenv("MAMBA", "true")
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
     run("git", "tag", "v90.9.0", cwd=make_clone(tmp_path, ".gitignore", VERSION_FILE, *PAGES))
     return tmp_path
@@ -61,6 +62,14 @@ def test_a_wrong_request_is_refused(clone, version, before, reason):
 
     with pytest.raises(ReleaseError, match=reason):
         plan_release(clone, version, is_rehearsal=False)
+
+
+def test_only_a_real_release_needs_micromamba(clone, monkeypatch):
+    monkeypatch.setenv("MAMBA", "missing-mamba")
+
+    assert plan_release(clone, "91.0.0", is_rehearsal=True).is_rehearsal
+    with pytest.raises(ReleaseError, match="needs micromamba"):
+        plan_release(clone, "91.0.0", is_rehearsal=False)
 
 
 def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
