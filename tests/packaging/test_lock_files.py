@@ -41,11 +41,15 @@ def unfolded(text: str) -> Iterator[str]:
 
 
 @cache
-def locked(name: str) -> list[Requirement]:
-    """Parses a lock file. pip rejects the whole file if one package has no hash."""
-    lines = [re.split(r"\s+--hash=", line) for line in unfolded((ROOT / "requirements" / name).read_text("utf-8"))]
-    assert [text for text, *hashes in lines if not hashes or "==" not in text] == []
-    return [Requirement(text) for text, *_ in lines]
+def locked(name: str) -> dict[Requirement, list[str]]:
+    """Returns the requirements of a lock file with their hashes. pip rejects the file if one package has no hash."""
+    found = {}
+    for line in unfolded((ROOT / "requirements" / name).read_text("utf-8")):
+        text, *hashes = re.split(r"\s+--hash=", line)
+        requirement = Requirement(text)
+        assert hashes and [each.operator for each in requirement.specifier] == ["=="], text
+        found[requirement] = hashes
+    return found
 
 
 def on(platform: dict[str, str], requirements: Iterable[Requirement]) -> list[Requirement]:
@@ -96,6 +100,14 @@ def test_all_lock_files_pin_the_same_versions(platform):
 
     assert run.items() <= test.items() <= dev.items()
     assert [name for name in dev.keys() & bench.keys() if dev[name] != bench[name]] == []
+
+
+def test_all_lock_files_allow_the_same_files_of_a_package():
+    """A missing hash would fail the installation only on the platform of that file."""
+    hashes_by_pin = {}
+    for name in ("run.txt", "test.txt", "dev.txt"):
+        for each, hashes in locked(name).items():
+            assert hashes == hashes_by_pin.setdefault((each.name, each.specifier), hashes), f"{each} in {name}"
 
 
 #: The allowed arguments of `pip install` and `pip download`, without the output and destination flags.
