@@ -17,13 +17,14 @@ import pytest
 
 import mufakat.sync
 from tests.cluster.tools import ROOT, wait_until
+from tests.released import since
 from tests.released.checkout import check_out
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
 
 LIBRARY = Path("clients", "python")
 #: The releases that have `lock run` and `queue run`.
-RELEASES = ("a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026")
+RELEASES = since("a6f0564")
 
 
 class Clone:

@@ -9,8 +9,8 @@
 New fields are ignored. `corrected` lists the intentional differences.
 
 Never change the behaviour of a program: it represents code that users have. For a new release, add a directory with
-programs for its new features, and add the release to `RELEASES`. Then record the results with a checkout of that
-release::
+programs for its new features, and add the release to `tests.released.RELEASES`. Then record the results with a
+checkout of that release::
 
     python -m tests.released.programs.record a6f0564 CHECKOUT
 """

@@ -9,7 +9,7 @@
     test_logs.py               applies the recorded logs with the current code
 
 Each release adds its own files. Extend the workloads with its new commands and fields, add the release to
-`RELEASES` in `test_logs.py`, and run this command in the repository root::
+`tests.released.RELEASES`, and run this command in the repository root::
 
     python -m tests.released.data.logs.record RELEASE CHECKOUT
 

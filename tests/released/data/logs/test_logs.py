@@ -14,11 +14,11 @@ from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
-from tests.released import NEWEST
+from tests.released import NEWEST, since
 from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, read, state_digest, with_tuples
 from tests.tiers import long_unless
 
-RELEASES = ("a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026")
+RELEASES = since("a6f0564")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
 #: begins with version 0. `scripted` has rare and large cases. `version 9` has a case for each rule of that version.
 LOGS = [
