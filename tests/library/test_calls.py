@@ -322,6 +322,17 @@ async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch, loop_err
 
 
 @pytest.mark.long
+async def test_client_retries_after_a_response_that_is_no_json():
+    """msgspec 0.19 reports this with an exception that is no `ValueError`."""
+    responses = iter([web.Response(status=502, text="<h1>Bad Gateway</h1>"), closing_response({"msg_id": "1"})])
+
+    async def push(_: web.Request) -> web.Response:
+        return next(responses)
+
+    async with http_node(queue_push=push) as server, mufakat.connect(str(server.make_url("/"))) as client:
+        assert await client.queue("q").send(1) == "1"
+
+
 async def test_refused_connection_raises_unavailable():
     server = http_node(queue_push=responds_with(ok=True, msg_id="1"))
     await server.start_server()
