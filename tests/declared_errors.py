@@ -11,17 +11,17 @@ from mufakat_server.services.base.api.errors import ALWAYS
 from mufakat_server.services.base.api.operation import Operation
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http import routes
-from mufakat_server.services.protocols.http.stream.stream import Stream
+from mufakat_server.services.protocols.http.failures import to_api_error
+from mufakat_server.services.protocols.http.stream import stream
 
 #: Additional error reasons that any stream request can get.
 BY_STREAM = ("no_such_route", "cancelled")
 
 
 def watch_errors(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str, str]]:
-    """Returns a list that collects the path, the operation and the reason of each undeclared error in this process.
-    Each of the three paths of a request converts exceptions in one function."""
+    """Returns a list that collects the path, operation and reason of each undeclared error in this process."""
     found: list[tuple[str, str, str]] = []
-    normal, fast, stream = middleware._error_response, routes._Operation._to_api_error, Stream._to_api_error
+    normal = middleware._error_response
 
     def check(path: str, operation: Operation, error: ApiError, also: tuple[str, ...] = ()) -> ApiError:
         if error.reason not in (*ALWAYS, *also, *operation.refuses):
@@ -36,13 +36,10 @@ def watch_errors(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str, str]]:
             check("normal path", operation, known)
         return normal(request, error, translate)
 
-    def on_fast_path(handler: Any, error: Exception) -> ApiError:
-        return check("fast path", handler._operation, fast(handler, error))
-
-    def on_stream(handler: Stream, error: BaseException, operation: Operation) -> ApiError:
-        return check("stream", operation, stream(handler, error, operation), BY_STREAM)
+    def on(path: str, also: tuple[str, ...] = ()) -> Any:
+        return lambda error, operation: check(path, operation, to_api_error(error, operation), also)
 
     monkeypatch.setattr(middleware, "_error_response", on_normal_path)
-    monkeypatch.setattr(routes._Operation, "_to_api_error", on_fast_path)
-    monkeypatch.setattr(Stream, "_to_api_error", on_stream)
+    monkeypatch.setattr(routes, "to_api_error", on("fast path"))
+    monkeypatch.setattr(stream, "to_api_error", on("stream", BY_STREAM))
     return found

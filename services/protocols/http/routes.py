@@ -39,10 +39,9 @@ from mufakat_server.common.net.json_bodies import (
     read_body,
     read_query,
 )
-from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
+from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.call import TIMEOUT_DIGITS_MAX, Call
-from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.base.api.operation import GET, File, Kind, Operation, Right, Text
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
@@ -50,6 +49,7 @@ from mufakat_server.services.base.replicated.envelope import Command
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
 from .events import LAST_EVENT_ID, stream_events
+from .failures import to_api_error
 from .guard import Guard, check_own_page, check_token, token_of
 from .large_requests import large_body
 from .large_responses import LargeResponse
@@ -326,7 +326,7 @@ class _Operation:
             count_declined(operation, context, done)
             status = 200
         except Exception as error:
-            refusal = self._to_api_error(error)
+            refusal = to_api_error(error, self._operation)
             status, answer = refusal.status, _response_bytes(refusal.status, encode(refusal.body), refusal.headers)
         finally:
             self._count(status, perf_counter() - started)
@@ -338,10 +338,6 @@ class _Operation:
             await connection.send(_response_bytes(200, large))
             await large.send(connection.send, connection.transport)
             await connection.send(JSON_END)
-
-    def _to_api_error(self, error: Exception) -> ApiError:
-        known = error if isinstance(error, ApiError) else from_raft(error)
-        return known or unexpected_error(error, self._path)
 
     def _read(self, message: RawRequestMessage, body: bytes) -> Any:
         if self._empty_request is not None:

@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from msgspec import Meta, Struct
 
-from mufakat_server.common.api_error import ApiError, bad_request, internal_error
+from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.net.http_fast_path import usage_of
 from mufakat_server.common.net.json_bodies import decode_body, has_hung_up
 from mufakat_server.common.net.keepalive import set_tcp_options
@@ -35,13 +35,14 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuota
 from mufakat_server.raft.snapshots.yielding import in_batches
 from mufakat_server.services.base.api.call import CREDIT_MAX, Call
-from mufakat_server.services.base.api.errors import from_raft, refused
+from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.envelope import Command
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
+from ..failures import to_api_error
 from ..large_requests import decode_large
 from ..large_responses import LargeResponse
 from .frames import (
@@ -403,7 +404,7 @@ class Stream:
             if call.undo is not None:
                 call.undo()
                 call.undo = None
-            refusal = self._to_api_error(error, operation)
+            refusal = to_api_error(error, operation) if isinstance(error, Exception) else refused("cancelled")
             status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
             del self._tasks[asked.id]
@@ -449,13 +450,3 @@ class Stream:
             return {"ok": True}
         finally:
             del self._credits[asked.id]
-
-    def _to_api_error(self, error: BaseException, operation: Operation) -> ApiError:
-        if isinstance(error, ApiError):
-            return error
-        if isinstance(error, asyncio.CancelledError):
-            return refused("cancelled")
-        known = from_raft(error) if isinstance(error, Exception) else None
-        if known is None:
-            log.error("request failed", f"{operation.name} {type(error).__name__}", exc_info=error)
-        return known or internal_error()
