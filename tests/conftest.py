@@ -59,6 +59,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         os.nice(10)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _without_pytest_options() -> None:
+    """Some tests start pytest on a user's project, which does not know the options of this suite."""
+    os.environ.pop("PYTEST_ADDOPTS", None)
+
+
 @pytest.fixture(autouse=True)
 def undeclared(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[str, str, str]]]:
     """Fails a test in which an operation returns an error reason that it does not declare."""
