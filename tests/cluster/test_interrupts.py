@@ -38,6 +38,8 @@ def test_interrupt_inside_popen_ends_the_child_and_does_not_hang(program, tmp_pa
     monkeypatch.setattr(docker_engine, "INTERRUPTED_SECONDS_MAX", 0.05)
     monkeypatch.setattr(server, "STOP_SECONDS_MAX", 0.05)
     monkeypatch.setattr(testing, "STOP_SECONDS_MAX", 0.05)
+    # `Popen` polls abandoned children of earlier tests, and the interrupt would arrive there.
+    monkeypatch.setattr(subprocess, "_active", [])
     children, interrupted = [], threading.Event()
 
     def interrupt(frame, event, function):

@@ -30,7 +30,13 @@ with mufakat.testing.cluster(nodes=1) as nodes:
     nodes.freeze("node1")
     os.kill(os.getpid(), signal.SIGKILL)
 """
-#: The same, but a shell replaces the node. It creates files without a pause.
+#: A test run that is killed just before it removes the folder.
+RUN_KILLED_IN_CLEANUP = """
+import os, shutil, signal, mufakat.testing
+with mufakat.testing.cluster(nodes=1):
+    shutil.rmtree = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
+"""
+#: A killed test run in which a shell replaces the node. The shell creates files without a pause.
 RUN_WITH_BUSY_NODE = """
 import os, pathlib, signal, subprocess, sys, mufakat
 script = pathlib.Path(mufakat.__file__).with_name("_guard.py")
@@ -101,6 +107,17 @@ def test_killed_test_run_leaves_no_process():
 
     assert run.returncode == -signal.SIGKILL
     wait_until(lambda: not processes_of(folder) and not folder.exists())
+
+
+@needs_proc
+@pytest.mark.long
+def test_guard_completes_an_interrupted_cleanup(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+
+    run = subprocess.run([sys.executable, "-c", RUN_KILLED_IN_CLEANUP], timeout=60)
+
+    assert run.returncode == -signal.SIGKILL
+    wait_until(lambda: not processes_of(tmp_path) and not any(tmp_path.iterdir()))
 
 
 @needs_proc

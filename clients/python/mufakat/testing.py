@@ -36,9 +36,10 @@ from importlib import metadata
 from pathlib import Path
 from random import randrange
 from secrets import token_hex
-from tempfile import mkdtemp
+from tempfile import gettempdir
 from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar
+from uuid import uuid4
 
 #: The package that provides the nodes.
 SERVER = "mufakat-server"
@@ -195,14 +196,15 @@ class Cluster:
     # Processes
 
     def _begin(self) -> None:
-        """Claims the ports, creates the temporary folder and starts the guard process."""
+        """Claims the ports and starts the guard. The folder comes last, so it never exists without a guard."""
         self._command = _command()
         self._claim, first = _claim_ports(len(self.nodes))
         self._ports = {node: first + number for number, node in enumerate(self.nodes)}
         self.addresses = [f"http://{HOST}:{port}" for port in self._ports.values()]
-        self._folder = Path(mkdtemp(prefix="mufakat-testing-"))
+        self._folder = Path(gettempdir(), f"mufakat-testing-{uuid4().hex}")
         guard = (sys.executable, "-I", Path(__file__).with_name("_guard.py"), str(os.getpid()), self._folder)
         self._guard = subprocess.Popen(guard, stdin=subprocess.DEVNULL, process_group=0)
+        self._folder.mkdir(mode=0o700)
 
     def _start_all(self) -> None:
         for node in self.nodes:
@@ -212,14 +214,14 @@ class Cluster:
             self._wait(partial(self._is_ready, node), f"{node} is ready")
 
     def _end(self) -> None:
+        """Ends the guard last, so that it completes the cleanup if this process is killed meanwhile."""
+        for process in self._processes.values():
+            process.kill()
+        _reap(*self._processes.values())
+        shutil.rmtree(self._folder, ignore_errors=True)
         with suppress(ProcessLookupError):
             os.killpg(self._guard.pid, signal.SIGKILL)
-        for process in (self._guard, *self._processes.values()):
-            # Ctrl-C inside `Popen.poll` can leave the internal lock of `Popen` held. A wait without a timeout would
-            # then block forever.
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(STOP_SECONDS_MAX)
-        shutil.rmtree(self._folder, ignore_errors=True)
+        _reap(self._guard)
         self._claim.close()
 
     def _spawn(self, node: str) -> None:
@@ -437,6 +439,14 @@ def _server_missing(subject: str) -> str:
         f"{subject} needs the package {SERVER}. "
         f"In a clone of the Mufakat repository, run `{sys.executable} -m pip install .`"
     )
+
+
+def _reap(*processes: subprocess.Popen[bytes]) -> None:
+    for process in processes:
+        # Ctrl-C inside `Popen.poll` can leave the internal lock of `Popen` held. A wait without a timeout would
+        # then block forever.
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(STOP_SECONDS_MAX)
 
 
 def _command() -> Path:
