@@ -9,4 +9,4 @@ from mufakat_server.services.base.api.operation import Operation
 def to_api_error(error: Exception, operation: Operation) -> ApiError:
     """Logs an unexpected exception, and hides its details from the client."""
     known = error if isinstance(error, ApiError) else from_raft(error)
-    return known or unexpected_error(error, operation.at.path)
+    return known or unexpected_error(error, operation.at.path or operation.name)
