@@ -62,11 +62,11 @@ async def test_late_grant_is_confirmed_by_a_second_request(is_sure):
 @pytest.mark.long
 async def test_lock_is_lost_if_the_event_loop_is_blocked_beyond_the_ttl():
     """No timer can run while the loop is blocked, so `lost` must check the clock."""
-    async with scripted(lock_acquire=granted(0.2)) as (client, _):
+    async with scripted(lock_acquire=granted(1)) as (client, _):
         with pytest.raises(mufakat.LockLost):
-            async with client.lock("a", ttl=0.2) as held:
+            async with client.lock("a", ttl=1) as held:
                 assert not held.lost
-                time.sleep(0.25)  # noqa: ASYNC251 - blocks the loop on purpose
+                time.sleep(1.05)  # noqa: ASYNC251 - blocks the loop on purpose
                 assert held.lost
 
 

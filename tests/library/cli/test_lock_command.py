@@ -21,11 +21,10 @@ from tests.library.adapters import MUFAKAT
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
 
 #: The CLI with a shorter grace period between a lost lock and SIGKILL.
-IMPATIENT = (
-    sys.executable,
-    "-c",
-    "from mufakat_cli import entry; from mufakat_cli.lock import running; running.KILL_SECONDS = 0.1; entry.main()",
+WITH_GRACE = (
+    "from mufakat_cli import entry; from mufakat_cli.lock import running; running.KILL_SECONDS = {}; entry.main()"
 )
+IMPATIENT = (sys.executable, "-c", WITH_GRACE.format(0.1))
 #: The CLI on a pseudo-terminal that the test controls. It prints each signal that it forwards.
 AT_A_TERMINAL = (
     sys.executable,
@@ -143,7 +142,9 @@ def test_lost_lock_ends_the_command_and_its_children():
 
 def test_command_that_ignores_sigterm_is_killed():
     stubborn = 'trap "echo no" TERM; echo ready; while :; do sleep 0.01; done'
-    with running("--ttl", "1", "e", "--", "sh", "-c", stubborn, program=IMPATIENT) as process:
+    # The shell needs time for its trap on a busy host.
+    program = (sys.executable, "-c", WITH_GRACE.format(2))
+    with running("--ttl", "1", "e", "--", "sh", "-c", stubborn, program=program) as process:
         line(process)
         ask("force_release", "e")
         code, out, _ = ended(process)
