@@ -205,7 +205,7 @@ async def test_first_attempt_counts_against_the_call_timeout():
             async with asyncio.timeout(10):
                 await client.cache().incr("a")
 
-        assert monotonic() - began_s < 5.5, "the client's timeout is 3 s, and so is that of the first attempt"
+        assert monotonic() - began_s < 3.5, "the client's timeout is 3 s"
 
 
 async def test_a_timeout_over_http_is_named_in_the_error():
