@@ -3,6 +3,7 @@
 import os
 import select
 import shutil
+import socket
 import sys
 
 import pytest
@@ -16,6 +17,9 @@ REDIS_7_4 = os.environ.get("TEST_REDIS_7_4", "")
 needs_redis_7_4 = pytest.mark.skipif(not REDIS_7_4, reason="TEST_REDIS_7_4 names no redis-server")
 needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 needs_loopback_range = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has several loopback addresses")
+needs_user_timeout = pytest.mark.skipif(
+    not hasattr(socket, "TCP_USER_TIMEOUT"), reason="only Linux has TCP_USER_TIMEOUT"
+)
 needs_pollrdhup = pytest.mark.skipif(
     not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close before the data is read"
 )

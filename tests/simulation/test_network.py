@@ -12,6 +12,7 @@ from mufakat_server.services.simulation.sockets import PROBING
 from mufakat_server.services.simulation.threads import SimulatedThreads
 from mufakat_server.services.simulation.transports import Sockets
 from tests.simulation.test_sockets import Recorder
+from tests.tiers import needs_user_timeout
 
 PORT = 7000
 
@@ -78,7 +79,7 @@ def test_data_sent_over_a_cut_link_arrives_in_order_after_repair(pair: Pair) -> 
     assert server.received == b"one two"
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no TCP_USER_TIMEOUT")
+@needs_user_timeout
 def test_data_after_a_lost_segment_never_arrives(pair: Pair) -> None:
     client, server = pair.ends
     pair.set_option(socket.TCP_USER_TIMEOUT, 500)

@@ -16,6 +16,7 @@ from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS
 from tests.helpers import eventually, serving
 from tests.raft.node.peer_stubs import Receiver, linked
 from tests.raft.node.test_stream import Wire
+from tests.tiers import needs_user_timeout
 
 
 class DeafPeer:
@@ -106,7 +107,7 @@ def test_kernel_reports_the_unacknowledged_bytes():
     assert unacknowledged_bytes(None) == 0
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no TCP_USER_TIMEOUT")
+@needs_user_timeout
 async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options():
     with socket.socket() as connection:
         break_on_silence(connection, 1_500)
@@ -116,7 +117,7 @@ async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options():
         assert 2 == connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has TCP_USER_TIMEOUT")
+@needs_user_timeout
 def test_timeouts_of_open_streams_and_of_requests_follow_the_factor():
     scaled = timeouts.PeerTimeouts()
     with socket.socket() as closed, socket.socket() as kept, scaled.watching(closed), scaled.watching(kept):
