@@ -135,6 +135,8 @@ class Metrics:
     mufakat_queue_dead_letters = GaugeFamily("Dead letters, including those in a dead-letter queue", "queue")
     mufakat_queue_dead_lettered_total = CounterFamily("Messages that became dead letters", "queue")
     mufakat_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message, without delays", "queue")
+    mufakat_queue_oldest_running_seconds = GaugeFamily("Age of the oldest delivery that is still in flight", "queue")
+    mufakat_schedule_skipped_total = CounterFamily("Scheduled runs skipped because one was unfinished", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
     queue_redelivered_total = CounterFamily("Deliveries of messages that had been delivered before")

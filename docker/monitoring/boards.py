@@ -199,6 +199,12 @@ LOCKS_AND_QUEUES = Board("mufakat-services", "Mufakat: locks and queues", "How a
         Panel("Dead letters", "Messages that failed permanently.",
               {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_dead_letters{@}))"}),
     ),
+    (
+        Panel("Longest running job", "Age of the oldest delivery. A line that only rises is a job that hangs.",
+              {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_oldest_running_seconds{@}))"}, "s"),
+        Panel("Skipped runs", "Scheduled runs that were skipped, because an earlier run was unfinished.",
+              {"{{queue}}": "topk(10, max by (queue) (increase(mufakat_schedule_skipped_total{@}[rate])))"}),
+    ),
 ))  # fmt: skip
 
 CACHE = Board("mufakat-cache", "Mufakat: cache", "Cache hits and the cost of coherence.", (

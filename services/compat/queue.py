@@ -58,7 +58,7 @@ QUEUE = Conversion(
         "settings",
     ),
     replaced=("empty_since_ms", "name", "topic"),
-    unused=("dedup", "due_ms", "groups", "held_up", "move_scope"),
+    unused=("dedup", "due_ms", "groups", "held_up", "move_scope", "running"),
 )  # fmt: skip
 
 

@@ -203,6 +203,8 @@ class QueueState(Struct, kw_only=True):
     dead_elsewhere: int
     #: Age of the oldest ready message.
     oldest_age_s: float | None
+    #: Age of the oldest delivery that is still in flight.
+    oldest_running_s: float | None
     bytes: int
     dead_bytes: int
     enqueued_total: int
@@ -215,6 +217,8 @@ class QueueState(Struct, kw_only=True):
     purged_total: int
     #: Messages moved to another queue.
     moved_total: int
+    #: Runs of schedules that were skipped, because an earlier message still reserved their `dedup_id`.
+    skipped_runs_total: int
     settings: Settings
 
 
@@ -264,6 +268,8 @@ class PeekedMessage(Struct):
     #: The consumer that has the message, and the node that delivered it.
     consumer: str | None
     node: str | None
+    #: Age of the current delivery.
+    running_s: float | UnsetType = UNSET
     group: str | UnsetType = UNSET
     dedup_id: str | UnsetType = UNSET
     headers: Raw | UnsetType = UNSET

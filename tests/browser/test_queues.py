@@ -91,6 +91,26 @@ def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(
     assert ask(queue, f"/queue/stats?queue={name}")[1]["purged_total"] == 1
 
 
+def test_running_job_and_the_runs_that_it_blocks_are_shown(page, site):
+    queue, age = site.port("queue1"), re.compile(r"^[\d.]+ s$")
+    ask(queue, "/queue/schedule", {"name": "hung", "queue": "hung", "payload": 1, "every": 1, "dedup_id": "one"})
+    ask(queue, "/queue/deq", {"queue": "hung", "wait": 10, "visibility": 900, "consumer": "worker"})
+
+    def cell(row, heading):
+        expect(page.get_by_role("columnheader", name=heading)).to_be_visible()
+        table = page.get_by_role("table").filter(has=page.get_by_role("columnheader", name=heading))
+        column = table.get_by_role("columnheader").all_text_contents().index(heading)
+        return table.get_by_role("row", name=row).locator("th, td").nth(column)
+
+    page.goto("/#/queues?queue=hung&state=in_flight")
+    expect(cell("hung", "Longest job")).to_have_text(age)
+    page.get_by_role("link", name="Consumers").click()
+    expect(cell("worker", "Running for")).to_have_text(age)
+    page.get_by_role("link", name="Schedules").click()
+    expect(cell("hung", "Skipped")).to_have_text(re.compile("^[1-9]"))
+    ask(queue, "/queue/unschedule", {"name": "hung"})
+
+
 @SCREENS
 def test_schedule_is_shown_and_can_be_ended(page, site, width):
     queue, name = site.port("queue1"), f"weekly-{width}"

@@ -196,6 +196,21 @@ def test_queue_has_no_consumer_while_others_are_slow_or_paused():
                 alerts.after(1)
 
 
+def test_hung_job_blocks_its_schedule_while_its_busy_worker_counts_as_a_consumer():
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        call(world, "/queue/schedule", name="sync", queue="mail", payload=1, every=60, dedup_id="sync")
+        hung = call(world, "/queue/deq", queue="mail", wait=100, visibility=7_200)
+        call(world, "/queue/push", queue="mail", payload="waits for the worker")
+        alerts.after(14)
+        alerts.after(3, alert("ScheduleBlocked", queue="mail"))
+        alerts.after(45, alert("ScheduleBlocked", queue="mail"), alert("JobRunsLong", queue="mail"))
+
+        call(world, "/queue/pop", queue="mail")
+        call(world, "/queue/ack", msg_id=hung["msg_id"])
+        alerts.after(1)
+
+
 def test_two_clients_wait_for_each_other():
     with recorded("lock") as (world, alerts):
         Skipping(world)

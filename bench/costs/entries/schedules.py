@@ -7,7 +7,7 @@ from mufakat_server.services.queue.replicated.commands import Configure
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule, Unschedule
 from mufakat_server.services.queue.schedules.due_times import SharedTimes
-from mufakat_server.services.queue.schedules.runner import FIRED_MAX, MESSAGES_MAX, RETRY_MS, due_firings
+from mufakat_server.services.queue.schedules.runner import FIRED_MAX, MESSAGES_MAX, RETRY_MS, due_firings, headers_of
 from mufakat_server.services.queue.schedules.state import SCHEDULES_MAX
 
 #: Monday, 2026-12-21T06:30:00Z
@@ -38,7 +38,8 @@ def firing(group: Group) -> Ready:
     now_ms, machine = NOW_MS + MINUTE_MS, group.machine.inner
     assert isinstance(machine, QueueMachine)
     firings = tuple(due_firings(machine.store.schedules.due(now_ms), now_ms, now_ms, SharedTimes()))
-    return Ready(group, (Fire(firings, now_ms + RETRY_MS),))
+    headers = headers_of(machine.store.schedules.due(now_ms), firings)
+    return Ready(group, (Fire(firings, now_ms + RETRY_MS, headers),))
 
 
 def say_again() -> Ready:

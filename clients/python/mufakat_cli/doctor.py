@@ -19,8 +19,8 @@ from .output import visible
 if TYPE_CHECKING:
     from .findings import Finding
 
-#: Maximum number of queues that are checked.
-QUEUES_MAX = 10_000
+#: Maximum number of queues and of schedules that are checked.
+QUEUES_MAX = SCHEDULES_MAX = 10_000
 
 
 @click.command("doctor")
@@ -66,12 +66,14 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
             return [status, elections, limits], site.groups
 
     (status, elections, limits), groups = cluster.finish(ask())
-    try:
-        queues: list[Mapping[str, Any]] = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
-    except CommandFailed:
-        # Skip the queue checks. The other findings explain why the queue group is unavailable.
-        queues = []
-    found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits)
+    queues: list[Mapping[str, Any]] = []
+    schedules: list[Mapping[str, Any]] = []
+    # If the queue group is unavailable, skip its checks. The other findings explain the cause.
+    with suppress(CommandFailed):
+        queues = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
+        if any(queue.get("skipped_runs_total") for queue in queues):
+            schedules = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX)["schedules"]
+    found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits, schedules)
     ready = {member.node for member in members_of(status) if member.state == "running"}
     return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."
 

@@ -39,6 +39,10 @@ OLDER_REJECTING_LIMITS = {
 }
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
+#: A delivery of this age is reported. The alert `MufakatJobRunsLong` has the same threshold.
+LONG_JOB_SECONDS = 3_600.0
+#: A schedule that skips runs is reported if a message of its queue is this old, as by `MufakatScheduleBlocked`.
+BLOCKED_SCHEDULE_SECONDS = 900.0
 
 #: Pairs of (text, advice). If a node's reason for not being ready contains the text, the advice is shown. The advice
 #: is empty if such a reason already says what to do.
@@ -79,6 +83,7 @@ def findings_of(
     addresses: Sequence[str],
     groups: Collection[str],
     limits: NodeResponses = MappingProxyType({}),
+    schedules: Sequence[Mapping[str, Any]] = (),
 ) -> list[Finding]:
     """Returns all problems, the most serious first.
 
@@ -88,6 +93,7 @@ def findings_of(
         addresses: the addresses at which the cluster was reached.
         groups: all Raft groups of the cluster.
         limits: the responses to `admin.limits`, if the token allows that operation.
+        schedules: the rows of `queue.schedules`.
     """
     members = members_of(status)
     responses = {node: response for node, response in status.items() if isinstance(response, dict)}
@@ -117,6 +123,8 @@ def findings_of(
             _versions(responses),
             _elections(elections, responses),
             _clocks(elections),
+            _long_jobs(queues),
+            _blocked_schedules(schedules, queues),
             _dead_letters(queues),
         )
     ]
@@ -361,6 +369,34 @@ def _clocks(elections: NodeResponses) -> Iterator[Finding]:
         (behind_s, behind), (ahead_s, ahead) = clocks[0], clocks[-1]
         what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of the clock of {behind}."
         yield Finding(what, "The cluster works, but log timestamps are misleading. Synchronize both clocks with NTP.")
+
+
+def _long_jobs(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    for queue in queues:
+        # Older releases do not report this field.
+        if (running_s := queue.get("oldest_running_s") or 0) >= LONG_JOB_SECONDS:
+            name = queue["queue"]
+            what = f"A job of the queue `{name}` has been running for {seconds(running_s)}."
+            yield Finding(what, _hung_job_advice(name), (name,))
+
+
+def _blocked_schedules(
+    schedules: Iterable[Mapping[str, Any]], queues: Iterable[Mapping[str, Any]]
+) -> Iterator[Finding]:
+    by_name = {queue["queue"]: queue for queue in queues}
+    for schedule in schedules:
+        name = schedule["queue"]
+        if schedule["last_outcome"] != "skipped" or name not in by_name:
+            continue
+        what = f"The schedule `{schedule['name']}` skips its runs, because an earlier run is unfinished."
+        if (by_name[name].get("oldest_running_s") or 0) >= BLOCKED_SCHEDULE_SECONDS:
+            yield Finding(what, _hung_job_advice(name), (schedule["name"], name))
+        elif (by_name[name]["oldest_age_s"] or 0) >= BLOCKED_SCHEDULE_SECONDS:
+            yield Finding(what, f"Start more workers for the queue `{name}`.", (schedule["name"], name))
+
+
+def _hung_job_advice(queue: str) -> str:
+    return f"If the job hangs, restart its worker: `mufakat queue peek {quote(queue)} --state in_flight` names it."
 
 
 def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:

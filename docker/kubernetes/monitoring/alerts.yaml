@@ -252,11 +252,13 @@ spec:
             description: Prometheus has found new dead letters in the last 15 minutes.
             runbook_url: docs/monitoring.md#mufakatdeadletters
 
-        # The counter of a queue appears with its first delivery, which `increase` therefore misses.
+        # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
+        # delivery, which `increase` therefore misses.
         - alert: MufakatQueueWithoutConsumers
           expr: |
             max by (cluster, queue) (mufakat_queue_oldest_seconds) > 600
               unless sum by (cluster, queue) (mufakat_queue_consumers) > 0
+              unless max by (cluster, queue) (queue_in_flight) > 0
               unless sum by (cluster, queue) (increase(mufakat_queue_delivered_total[10m])) > 0
               unless sum by (cluster, queue) (
                 mufakat_queue_delivered_total unless mufakat_queue_delivered_total offset 10m
@@ -267,6 +269,26 @@ spec:
             summary: No consumer reads the queue {{ $labels.queue }}
             description: The oldest message has waited {{ $value | humanizeDuration }}.
             runbook_url: docs/monitoring.md#mufakatqueuewithoutconsumers
+
+        - alert: MufakatJobRunsLong
+          expr: max by (cluster, queue) (mufakat_queue_oldest_running_seconds) > 3600
+          labels: {severity: warning}
+          annotations:
+            summary: A job of the queue {{ $labels.queue }} may hang
+            description: It has been running for {{ $value | humanizeDuration }}.
+            runbook_url: docs/monitoring.md#mufakatjobrunslong
+
+        # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old.
+        - alert: MufakatScheduleBlocked
+          expr: |
+            max by (cluster, queue) (mufakat_schedule_skipped_total)
+              - max by (cluster, queue) (min_over_time(mufakat_schedule_skipped_total[1h])) > 0
+            and on (cluster, queue) (mufakat_queue_oldest_running_seconds > 900 or mufakat_queue_oldest_seconds > 900)
+          labels: {severity: warning}
+          annotations:
+            summary: A schedule of the queue {{ $labels.queue }} skips its runs
+            description: "{{ $value }} runs were skipped in an hour, because an earlier run is unfinished."
+            runbook_url: docs/monitoring.md#mufakatscheduleblocked
 
         - alert: MufakatDeadlocks
           expr: sum by (cluster) (increase(lock_deadlocks_total[15m])) > 0

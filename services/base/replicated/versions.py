@@ -51,7 +51,8 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         all groups: the archive of idempotency keys (`ARCHIVE_SINCE`); `SPLIT_RECORDS_SINCE`
 #:    10   cache: `ANNOUNCED_WRITES_SINCE`. Queue: `SWEEP_SCOPE_SINCE`
 #:         all groups: the scopes of idempotency keys (`SCOPES_SINCE`)
-KNOWN = 10
+#:    11   queue: `Fire.headers`; the rules `RUNNING_SINCE` and `SKIPPED_RUNS_SINCE`
+KNOWN = 11
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8

@@ -72,7 +72,8 @@ def measure(
     """Yields the samples of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
     families: tuple[GaugeFamily | CounterFamily, ...] = (
         metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_dead_letters,
-        metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_consumers,
+        metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_schedule_skipped_total,
+        metrics.mufakat_queue_consumers,
     )  # fmt: skip
     others = [*queries.totals(store), wait_lists.waiting]
     named = [each for each in named or islice(store.queues, QUEUE_LABELS_MAX) if each != OTHER_QUEUES]
@@ -84,3 +85,15 @@ def measure(
         yield metrics.mufakat_queue_oldest_seconds, (name,), queries.oldest_ready_s(store, name, now_ms)
     for family, number in zip(families, others, strict=True):
         yield family, (OTHER_QUEUES,), number
+    for name, seconds in _running_seconds(store, named, now_ms).items():
+        yield metrics.mufakat_queue_oldest_running_seconds, (name,), seconds
+
+
+def _running_seconds(store: QueueStore, named: Collection[str], now_ms: int) -> dict[str, float]:
+    """Returns the age of the oldest delivery by label. `other` gets the maximum of its queues."""
+    ages = dict.fromkeys((*named, OTHER_QUEUES), 0.0)
+    for queue in store.queues.values():
+        if queue.running:
+            label = queue.name if queue.name in ages else OTHER_QUEUES
+            ages[label] = max(ages[label], queries.oldest_running_s(queue, now_ms) or 0.0)
+    return ages

@@ -200,6 +200,8 @@ class QueueContents:
         if old.due_ms > DATED_MS:
             self.dates.remove((old.due_ms - DATED_MS, message_id))
         queue.leave(message_id, old)
+        if new.state != IN_FLIGHT and message_id in queue.running:
+            del queue.running[message_id]
         self.messages.put(message_id, new)
         queue.enter(message_id, new)
         if new.details is not old.details:
@@ -235,6 +237,8 @@ class QueueContents:
         if message.due_ms > DATED_MS:
             self.dates.remove((message.due_ms - DATED_MS, message_id))
         was_in_order = queue.leave(message_id, message)
+        if message_id in queue.running:
+            del queue.running[message_id]
         self.messages.remove(message_id)
         if message.consumer is not None:
             self.consumers.remove_message(message.consumer)

@@ -24,6 +24,9 @@ from .state import Queue
 
 Answer = dict[str, Any]
 
+#: From this log version on, a queue records when each of its deliveries started.
+RUNNING_SINCE = 11
+
 
 class Dequeuer:
     def __init__(self, store: QueueStore, capacity: Capacity) -> None:
@@ -57,6 +60,8 @@ class Dequeuer:
             if command.several and message.group:
                 groups.append(message.group)
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
+            if context.version >= RUNNING_SINCE:
+                queue.running[message_id] = context.time_ms
             size += message.content_bytes
             if size >= DELIVERY_BYTES_MAX:
                 break

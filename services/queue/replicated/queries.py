@@ -65,27 +65,31 @@ class Counts(NamedTuple):
     dead_letters: int
     #: Messages that have ever become dead letters.
     dead_lettered: int
+    skipped_runs: int
 
 
 def counts(store: QueueStore, name: str) -> Counts:
     queue = store.queues.get(name)
     if queue is None:
-        return Counts(0, 0, 0, 0, 0)
-    letters = dead_letters(store, queue)
-    return Counts(queue.ready, len(queue.in_flight), len(queue.dead), letters, queue.counters.dead_lettered)
+        return Counts(0, 0, 0, 0, 0, 0)
+    letters, counters = dead_letters(store, queue), queue.counters
+    return Counts(
+        queue.ready, len(queue.in_flight), len(queue.dead), letters, counters.dead_lettered, counters.skipped_runs
+    )
 
 
 def totals(store: QueueStore) -> Counts:
-    ready = in_flight = dead = elsewhere = dead_lettered = 0
+    ready = in_flight = dead = elsewhere = dead_lettered = skipped_runs = 0
     for queue in store.queues.values():
         dead_lettered += queue.counters.dead_lettered
+        skipped_runs += queue.counters.skipped_runs
         if queue.settings.dead_letter_queue:
             elsewhere += dead_elsewhere(store, queue)
         if queue.bytes:
             ready += queue.ready
             in_flight += len(queue.in_flight)
             dead += len(queue.dead) if queue.dead_bytes else 0
-    return Counts(ready, in_flight, dead, dead + elsewhere, dead_lettered)
+    return Counts(ready, in_flight, dead, dead + elsewhere, dead_lettered, skipped_runs)
 
 
 def dead_elsewhere(store: QueueStore, queue: Queue) -> int:
@@ -101,12 +105,16 @@ def dead_letters(store: QueueStore, queue: Queue) -> int:
 def oldest_ready_s(store: QueueStore, name: str, now_ms: int) -> float:
     """Returns the age of the oldest ready message of a queue, or 0 if no message is ready."""
     queue = store.queues.get(name)
-    return 0 if queue is None else _oldest_age_s(store, queue, now_ms) or 0
+    return 0 if queue is None else _seconds_since(oldest_ready_ms(store, queue), now_ms) or 0
 
 
-def _oldest_age_s(store: QueueStore, queue: Queue, now_ms: int) -> float | None:
-    oldest_ms = oldest_ready_ms(store, queue)
-    return None if oldest_ms is None else max(0, now_ms - oldest_ms) / 1000
+def oldest_running_s(queue: Queue, now_ms: int) -> float | None:
+    """Returns the age of the oldest delivery that has not ended, or None. An extension does not reset the age."""
+    return _seconds_since(next(iter(queue.running.values()), None), now_ms)
+
+
+def _seconds_since(time_ms: int | None, now_ms: int) -> float | None:
+    return None if time_ms is None else max(0, now_ms - time_ms) / 1000
 
 
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
@@ -133,7 +141,8 @@ def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:
         "delayed": len(queue.delayed),
         "dead": len(queue.dead),
         "dead_elsewhere": dead_elsewhere(store, queue),
-        "oldest_age_s": _oldest_age_s(store, queue, now_ms),
+        "oldest_age_s": _seconds_since(oldest_ready_ms(store, queue), now_ms),
+        "oldest_running_s": oldest_running_s(queue, now_ms),
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,
         **{f"{name}_total": value for name, value in msgspec.structs.asdict(counters).items()},
@@ -282,8 +291,8 @@ def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
 
 def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> dict[str, Any]:
     due_in_ms = message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)
-    expires_ms = store.queues[message.queue].expires_ms(message)
-    consumer = message.consumer
+    queue, consumer = store.queues[message.queue], message.consumer
+    expires_ms, running_s = queue.expires_ms(message), _seconds_since(queue.running.get(message_id), now_ms)
     return {
         "msg_id": str(message_id),
         "payload": message.payload,
@@ -294,6 +303,7 @@ def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, w
         "expires_in_s": max(0, expires_ms - now_ms) / 1000 if 0 < expires_ms < ENDLESS_MS else None,
         "consumer": consumer.name if consumer else None,
         "node": consumer.node if consumer else None,
+        **({} if running_s is None else {"running_s": running_s}),
         **({} if message.details is None else _with_details(message.details, now_ms)),
     }
 

@@ -10,6 +10,7 @@ records are then produced lazily while the state machine keeps running.
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
 | `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
+| `["running", queue, [id...], [time...]]` | the starts of the current deliveries, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
@@ -40,7 +41,7 @@ from .state import Queue, QueueCounters, QueueSettings
 MESSAGES_PER_RECORD = 256
 BYTES_PER_RECORD = 256 << 10
 
-#: Maximum number of ids in an `order` or `dedup` record.
+#: Maximum number of ids in an `order`, `dedup` or `running` record.
 IDS_PER_RECORD = 1024
 
 #: Number of message fields that are always written, not counting the id.
@@ -62,6 +63,7 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         heads[0].append(True)
     orders: list[tuple[str, int, FrozenFifo]] = []
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
+    running: list[tuple[str, list[int], list[int]]] = []
     scopes: list[list[Any]] = []
     for queue in store.queues.values():
         settings = _without_end([*msgspec.structs.astuple(queue.settings)], SETTINGS, _PLAIN)
@@ -71,14 +73,22 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         if queue.dedup is not None:
             heads += (["hashed", queue.name, *item] for item in queue.dedup.window.hashed.snapshot())
             recent.append((queue.name, list(queue.dedup.window.texts)))
+        if queue.running:
+            running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if queue.move_scope is not None:
             scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
         orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
-    records = _records(recent, store.messages.copy(), orders)
+    records = chain(_running_records(running), _records(recent, store.messages.copy(), orders))
     rest = chain(store.schedules.records(), store.moves.records(), scopes)
     if any(each.deleted for each in store.sweeps.scopes.values()):
         return chain(heads, store.sweeps.records(), records, rest)
     return chain(heads, records, rest, store.sweeps.records())
+
+
+def _running_records(running: list[tuple[str, list[int], list[int]]]) -> Iterator[list[Any]]:
+    for name, ids, times in running:
+        for first in range(0, len(ids), IDS_PER_RECORD):
+            yield ["running", name, ids[first : first + IDS_PER_RECORD], times[first : first + IDS_PER_RECORD]]
 
 
 def _records(
@@ -165,6 +175,8 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
             case ["dedup", name, taken]:
                 for dedup_id, *fields in taken:
                     store.queues[name].ids.window.add_text(dedup_id, *fields)
+            case ["running", name, ids, times]:
+                store.queues[name].running.update(zip(ids, times, strict=True))
             case ["hashed", name, offset, chunk]:
                 store.queues[name].ids.window.hashed.restore(offset, chunk)
             case ["order", name, priority, ids]:

@@ -129,6 +129,8 @@ class QueueCounters(msgspec.Struct):
     purged: int = 0
     #: Messages moved to another queue, where they count as enqueued.
     moved: int = 0
+    #: Due times of schedules that enqueued nothing, because an earlier message still reserved their `dedup_id`.
+    skipped_runs: int = 0
 
 
 class Lane:
@@ -184,7 +186,8 @@ def iter_sorted(heap: list[int]) -> Iterator[int]:
 class Queue:
     __slots__ = (
         "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms",
-        "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "settings", "topic",
+        "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "running", "settings",
+        "topic",
     )  # fmt: skip
 
     def __init__(
@@ -207,6 +210,8 @@ class Queue:
         self.move_scope: MoveScope | None = None
         #: Ids of the messages in flight. Sort them before iterating: the order of a set can differ between nodes.
         self.in_flight: set[int] = set()
+        #: Message id -> start of its current delivery, oldest first. Omits deliveries from before `RUNNING_SINCE`.
+        self.running: dict[int, int] = {}
         self.delayed: SortedSet[int] = SortedSet()
         self.dead: SortedSet[int] = SortedSet()
         #: The dead letters in the order in which they expire.
@@ -351,12 +356,12 @@ class Queue:
 
     def take_parts(self) -> list[object]:
         """Unregisters all messages. Returns the old data in small parts, for the caller to free gradually."""
-        parts: list[object] = [self.in_flight]
+        parts: list[object] = [self.in_flight, self.running]
         for each in (self.delayed, self.dead, self.dead_by_age, self.groups, self.dedup):
             parts += () if each is None else each.take_parts()
         for lane in self.lanes:
             parts += (*lane.fresh.parts(), *lane.returned.take_parts())
-        self.lanes, self.in_flight, self.groups = [], set(), None
+        self.lanes, self.in_flight, self.running, self.groups = [], set(), {}, None
         self.ready = self.held_up = self.bytes = self.dead_bytes = 0
         return parts
 

@@ -6,6 +6,7 @@ revision. So if an old and a new leader both fire the same due time, only the fi
 """
 
 from collections.abc import Callable
+from itertools import chain, islice, repeat
 from typing import Any
 
 from msgspec.structs import replace
@@ -20,6 +21,9 @@ from .commands import Fire, Firing, Schedule, Unschedule
 from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
 
 Answer = dict[str, Any]
+
+#: From this log version on, a queue counts the skipped runs of its schedules.
+SKIPPED_RUNS_SINCE = 11
 
 
 def schedule(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Schedule) -> Answer:
@@ -64,27 +68,32 @@ def unschedule(store: QueueStore, capacity: Capacity, context: ApplyContext, com
 def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Fire) -> Answer:
     """Enqueues a message for each due time. If a queue is full, its schedule retries at `command.again_ms`."""
     schedules = store.schedules
+    all_headers = chain(command.headers, repeat(b""))
     for row in command.firings:
         firing = Firing(*row)
+        headers = [*islice(all_headers, len(firing.due))]
         before = schedules.get(firing.name)
         if before is not None and before.revision == firing.revision:
-            schedules.put(_fired(store, capacity, context, before, firing, command.again_ms))
+            schedules.put(_fired(store, capacity, context, before, firing, headers, command.again_ms))
     context.spend(len(command.firings))
     return {"ok": True}
 
 
 def _fired(
-    store: QueueStore, capacity: Capacity, context: ApplyContext, before: Scheduled, firing: Firing, again_ms: int
-) -> Scheduled:
+    store: QueueStore, capacity: Capacity, context: ApplyContext, before: Scheduled, firing: Firing,
+    headers: list[bytes], again_ms: int,
+) -> Scheduled:  # fmt: skip
     spec, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
     settled_ms, last_ms, outcome, skipped = before.settled_ms, before.last_ms, before.outcome, before.skipped
     fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)
-    details = details_of(fields, (spec.group, spec.dedup_id, True, b""), context.version)
-    size = len(spec.payload) + (0 if details is None else details.counted_bytes)
     context.spend(len(firing.due))
-    for due_ms in firing.due:
+    for due_ms, due_headers in zip(firing.due, headers, strict=True):
+        details = details_of(fields, (spec.group, spec.dedup_id, True, due_headers), context.version)
+        size = len(spec.payload) + (0 if details is None else details.counted_bytes)
         if spec.dedup_id and first_with(store, spec.queue, spec.dedup_id) is not None:
             outcome, skipped = "skipped", skipped + 1
+            if context.version >= SKIPPED_RUNS_SINCE:
+                store.queues[spec.queue].counters.skipped_runs += 1
         elif capacity.check_one(spec.queue, size) is not None:
             refused += not (outcome == "refused" and last_ms == due_ms)
             return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused, skipped)

@@ -68,7 +68,11 @@ class Fire(Struct, frozen=True):
 
     OP: ClassVar[str] = "fire"
     SINCE: ClassVar[int] = 7
+    ADDED: ClassVar[dict[str, Any]] = {"headers": ()}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"headers": 11}
     #: After decoding, each item is a plain sequence with the fields of a `Firing`.
     firings: tuple[Firing, ...]
     #: The time of the retry if a queue is full.
     again_ms: int
+    #: The headers of the messages: one JSON object for each due time of each firing, in order. Empty means none.
+    headers: tuple[bytes, ...] = ()

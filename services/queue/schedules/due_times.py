@@ -131,6 +131,14 @@ def moment_of(time_ms: int, zone: str) -> Moment:
     return Moment.fromtimestamp(time_ms // 1000, _zone(zone))
 
 
+def shown_moment(time_ms: int, zone: str) -> Moment:
+    """Like `moment_of`, but falls back to UTC. The node that accepted a schedule may have a newer zone database."""
+    try:
+        return moment_of(time_ms, zone)
+    except BadZone:
+        return moment_of(time_ms, "UTC")
+
+
 @lru_cache(ZONES_KEPT)
 def _zone(name: str) -> ZoneInfo:
     try:

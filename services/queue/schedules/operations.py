@@ -15,7 +15,7 @@ from ..replicated.limits import DELIVERY_BYTES_MAX
 from . import bodies
 from .answers import Schedule, Scheduled, Schedules, Unscheduled
 from .commands import Unschedule
-from .due_times import BadZone, moment_of
+from .due_times import shown_moment
 from .state import Scheduled as ScheduleState
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
@@ -94,10 +94,4 @@ def _shown(known: ScheduleState) -> Schedule:
 
 def _moment(time_ms: int, zone: str) -> Moment | None:
     """Converts a time to a datetime in `zone`. Returns None for 0."""
-    if not time_ms:
-        return None
-    try:
-        return moment_of(time_ms, zone)
-    except BadZone:
-        # Fall back to UTC. This node has an older time zone database than the node that accepted the schedule.
-        return moment_of(time_ms, "UTC")
+    return shown_moment(time_ms, zone) if time_ms else None

@@ -13,6 +13,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice, takewhile
 
+import msgspec
+
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
@@ -20,10 +22,11 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.snapshots.yielding import in_slices
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.machine import machine_of
 
 from ..local.consuming import store_of
 from .commands import Fire, Firing
-from .due_times import BadTimes, DueTimes, SharedTimes
+from .due_times import BadTimes, DueTimes, SharedTimes, shown_moment
 from .state import Scheduled
 
 #: A due time that is older than this counts as missed. Elections and most restarts take only seconds.
@@ -45,6 +48,8 @@ FIRED_MAX, MESSAGES_MAX = 250, 500
 PROPOSALS_MAX = 4
 #: `review_schedules` checks this many schedules in one batch, and pauses this long after each batch.
 REVIEWED_MAX, REVIEW_PAUSE_S = 250, 0.01
+#: The headers that tell a consumer the name of the schedule, and the due time in the schedule's time zone.
+NAME_HEADER, DUE_HEADER = "mufakat.schedule", "mufakat.due"
 
 log = SparseLog(get_logger("services.queue.node.firing"))
 
@@ -96,11 +101,21 @@ async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTim
     proposals: list[asyncio.Task[bool]] = []
     while due and len(proposals) < PROPOSALS_MAX:
         firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times))])
+        headers = headers_of(due, firings) if machine_of(node).version >= Fire.FIELDS_SINCE["headers"] else ()
         del due[: len(firings)]
-        proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + RETRY_MS))))
+        proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + RETRY_MS, headers))))
         # Let other tasks run between two entries.
         await asyncio.sleep(0)
     return any(await asyncio.gather(*proposals))
+
+
+def headers_of(schedules: Iterable[Scheduled], firings: Iterable[Firing]) -> tuple[bytes, ...]:
+    """Returns `Fire.headers`. The firings belong to the first of the schedules, in the same order."""
+    return tuple(
+        msgspec.json.encode({NAME_HEADER: firing.name, DUE_HEADER: shown_moment(due_ms, each.said.zone).isoformat()})
+        for each, firing in zip(schedules, firings, strict=False)
+        for due_ms in firing.due
+    )
 
 
 async def _try_propose(node: RaftNode, command: Fire) -> bool:

@@ -57,6 +57,27 @@ def test_healthy_cluster_has_no_findings():
     assert "" == findings()
 
 
+@pytest.mark.parametrize(
+    ("running_s", "waiting_s", "outcome", "expected"),
+    [
+        (899, 899, "skipped", []),
+        (3_599, None, "fired", []),
+        (3_600, None, "fired", [("has been running for", "restart its worker")]),
+        (900, None, "skipped", [("`sync` skips its runs", "restart its worker")]),
+        (None, 900, "skipped", [("`sync` skips its runs", "Start more workers")]),
+    ],
+)
+def test_long_jobs_and_blocked_schedules_are_reported(running_s, waiting_s, outcome, expected):
+    queue = {"queue": "jobs", "dead": 0, "ready": 0, "in_flight": 1, "delayed": 0, "bytes": 300}
+    queue |= {"oldest_running_s": running_s, "oldest_age_s": waiting_s}
+    schedule = {"name": "sync", "queue": "jobs", "last_outcome": outcome}
+
+    found = findings_of(dict.fromkeys(NODES, status()), {}, [queue], LOCAL, ("lock",), {}, [schedule])
+
+    for finding, (what, advice) in zip(found, expected, strict=True):
+        assert what in finding.what and advice in finding.advice
+
+
 def test_overloaded_nodes_share_one_finding_which_explains_the_elections():
     answers: Answers = {"a": status(**overloaded(4000)), "b": status(**overloaded(9000)), "c": status()}
 

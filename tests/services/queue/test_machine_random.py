@@ -232,10 +232,17 @@ def test_state_machine_matches_the_reference_model(seed, monkeypatch):
             for queue in (*QUEUES, FAILED):
                 shown = queries.describe(real.machine.store, queue, real.time_ms)
                 assert shown["oldest_age_s"] == twin.oldest_age_s(real.time_ms, queue)
+                assert_running_is_in_delivery_order(real, queue)
                 assert_balanced(real, queue)
                 assert_groups_in_order(real, twin, queue)
                 for state in State:
                     assert twin.ids(queue, state.name.lower()) == ids_in(real, queue, state)
+
+
+def assert_running_is_in_delivery_order(real: Driver, name: str) -> None:
+    store = real.machine.store
+    if (queue := store.queues.get(name)) is not None:
+        assert [*queue.running] == sorted(queue.in_flight, key=lambda each: store.messages[each].receipt)
 
 
 def digest(seed: int) -> str:

@@ -12,7 +12,7 @@ from mufakat_server.services.queue.local.metrics import (
     measure,
 )
 from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue
+from mufakat_server.services.queue.replicated.commands import Ack, Configure, Delete, Dequeue, Enqueue, Extend, Nack
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import LoneNode
 
@@ -59,6 +59,27 @@ def test_oldest_age_counts_from_the_enqueue_time(queue):
     queue(Enqueue("q", b"2"), after_ms=2_500)
 
     assert measured(queue)["mufakat_queue_oldest_seconds"]["q"] == 2.5
+
+
+@pytest.mark.parametrize(("named", "label"), [((), "q"), (("another",), OTHER_QUEUES)])
+def test_running_time_counts_from_the_delivery_despite_extensions_and_restarts(queue, named, label):
+    def running_s():
+        return measured(queue.restored(), *named)["mufakat_queue_oldest_running_seconds"][label]
+
+    for _ in range(2):
+        queue(Enqueue("q", b"1"))
+    queue(Dequeue("q"), after_ms=7_000)
+    queue(Dequeue("q"), after_ms=1_000)
+    queue(Extend(1), after_ms=2_000)
+    assert running_s() == 3
+
+    queue(Nack(1))
+    queue(Dequeue("q"))
+    assert running_s() == 2
+    queue(Ack(2), after_ms=500)
+    assert running_s() == 0.5
+    queue.advance(30_000)
+    assert running_s() == 0
 
 
 def test_delivery_counters_never_decrease():

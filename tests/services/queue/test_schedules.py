@@ -14,7 +14,7 @@ from mufakat_server.services.queue.schedules import due_times
 from mufakat_server.services.queue.schedules import operations as schedule_operations
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
 from mufakat_server.services.queue.schedules.due_times import BadZone, SharedTimes
-from mufakat_server.services.queue.schedules.runner import CATCH_UP_MAX, RETRY_MS, due_firings, fix_times
+from mufakat_server.services.queue.schedules.runner import CATCH_UP_MAX, RETRY_MS, due_firings, fix_times, headers_of
 from mufakat_server.services.queue.schedules.state import Schedules
 from tests.services.queue.server import Queues
 
@@ -35,7 +35,8 @@ def served(served):
 
 def said_of(schedules: Schedules, now_ms: int) -> Fire:
     """Returns the next `Fire` command of a leader that has just started."""
-    return Fire(tuple(due_firings(schedules.due(now_ms), now_ms, now_ms, SharedTimes())), now_ms + RETRY_MS)
+    firings = tuple(due_firings(schedules.due(now_ms), now_ms, now_ms, SharedTimes()))
+    return Fire(firings, now_ms + RETRY_MS, headers_of(schedules.due(now_ms), firings))
 
 
 def passed(served: Queues, after_ms: int) -> int:
@@ -78,8 +79,23 @@ async def test_schedule_with_a_dedup_id_skips_runs_until_the_previous_run_ends(s
     assert passed(served, 30_000) == 0
     (schedule,) = await shown(served)
     assert itemgetter("last_outcome", "fired_total", "skipped_total")(schedule) == ("skipped", 1, 2)
+    assert (await served.get("stats", queue="jobs"))[1]["skipped_runs_total"] == 2
     await served.ok(end, {"msg_id": running["msg_id"]})
     assert [passed(served, each) for each in (39_999, 40_000)] == [0, 1]
+
+
+async def test_each_message_names_its_schedule_and_its_due_time_in_the_zone_of_the_schedule(served):
+    """Midnight in Jakarta is the previous day in UTC."""
+    await served.ok("schedule", {**WEEKLY, "cron": "0 0 * * *", "zone": "Asia/Jakarta", "missed": "all"})
+    await served.ok("schedule", {**HOURLY, "name": 'a "b"'})
+
+    assert passed(served, 2 * DAY) == 3
+    messages = (await served.ok("deq", {"queue": "jobs", "max": 10}))["messages"]
+    assert [(each["payload"], each["headers"]) for each in messages] == [
+        (1, {"mufakat.schedule": 'a "b"', "mufakat.due": "2026-12-23T06:00:00+00:00"}),
+        ({"n": 1}, {"mufakat.schedule": "report", "mufakat.due": "2026-12-22T00:00:00+07:00"}),
+        ({"n": 1}, {"mufakat.schedule": "report", "mufakat.due": "2026-12-23T00:00:00+07:00"}),
+    ]
 
 
 async def test_schedule_with_a_group_delivers_its_runs_in_order(served):

@@ -1,8 +1,8 @@
-// Shows the in-flight messages of each consumer of a queue, with their remaining time.
+// Shows the in-flight messages of each consumer of a queue, with their running and remaining times.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { Countdown, Pager, Problem, useAnswer } from "../shared/components.js";
-import { count, plural } from "../shared/format.js";
+import { count, duration, plural } from "../shared/format.js";
 import { Name } from "../shared/names.js";
 import { change, to, withoutEmpty } from "../shared/route.js";
 
@@ -18,7 +18,7 @@ export function Consumers({ site, asked }) {
     ${answer && !consumers.length ? html`<p class="quiet">No messages are in flight.</p>` : null}
     ${consumers.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Consumers"><table>
       <thead><tr><th scope="col">Consumer</th><th scope="col">Message</th><th scope="col" class="number">Deliveries</th>
-        <th scope="col" class="number">Times out in</th></tr></thead>
+        <th scope="col" class="number">Running for</th><th scope="col" class="number">Times out in</th></tr></thead>
       ${consumers.map((messages) => html`<${Consumer} key=${messages[0].msg_id} asked=${asked} messages=${messages} at=${at} />`)}
     </table></div>` : null}
     <${Pager} after=${asked.from} next=${answer?.next} onGo=${(next) => change({ from: next })} label="Pages of the queue" />`;
@@ -26,12 +26,13 @@ export function Consumers({ site, asked }) {
 
 function Consumer({ asked, messages, at }) {
   const [{ consumer, node }] = messages;
-  return html`<tbody>${messages.map(({ msg_id: id, deliveries, due_in_s: due }, index) => html`<tr key=${id}>
+  return html`<tbody>${messages.map(({ msg_id: id, deliveries, running_s: running, due_in_s: due }, index) => html`<tr key=${id}>
     ${index ? null : html`<th scope="rowgroup" rowspan=${messages.length}>
       ${consumer ? html`<${Name} of=${consumer} /> <span class="quiet">via ${node}</span>` : "unnamed"}
       <div class="quiet">${plural(messages.length, "message")}</div></th>`}
     <td class="mono"><a href=${to("queues", { ...asked, state: "in_flight", text: id, from: "" })}>${id}</a></td>
     <td class="number">${count(deliveries)}</td>
+    <td class="number">${duration(running)}</td>
     <td class="number"><${Countdown} seconds=${due} at=${at} /></td>
   </tr>`)}</tbody>`;
 }

@@ -24,7 +24,8 @@ export function Schedules({ site, asked }) {
       html`<code>mufakat queue schedule</code>`} to create one.</p>` : null}
     ${answer?.schedules.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Schedules"><table>
       <thead><tr><th scope="col">Schedule</th><th scope="col">Queue</th><th scope="col">When</th><th scope="col">Next</th>
-        <th scope="col">Last</th><th scope="col" class="number">Messages</th>${site.may("client") ? html`<td></td>` : null}</tr></thead>
+        <th scope="col">Last</th><th scope="col" class="number">Messages</th><th scope="col" class="number">Skipped</th>
+        ${site.may("client") ? html`<td></td>` : null}</tr></thead>
       <tbody>${answer.schedules.map((each) => html`<tr key=${each.name}>
         <th scope="row"><${Name} of=${each.name} /></th>
         <td><a href=${to("queues", { queue: each.queue })}><${Name} of=${each.queue} /></a></td>
@@ -33,6 +34,7 @@ export function Schedules({ site, asked }) {
         <td><${Moment} at=${each.last_due} />
           ${OUTCOMES[each.last_outcome] ? html` <${Tag} kind="paused">${OUTCOMES[each.last_outcome]}<//>` : null}</td>
         <td class="number">${count(each.fired_total)}</td>
+        <td class="number">${count(each.skipped_total)}</td>
         ${site.may("client") ? html`<td><${AskFirst} name="Delete" yes="Delete schedule" onYes=${() => end(each.name)}>
           <p><strong><${Name} of=${each.name} /></strong> stops sending messages. Existing messages stay.</p><//></td>` : null}
       </tr>`)}</tbody>

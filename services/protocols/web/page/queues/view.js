@@ -51,6 +51,7 @@ function List({ site, asked }) {
     ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues">
       <thead><tr>
         ${Object.entries(COLUMNS).map(([by, name]) => html`<${SortBy} by=${by} asked=${asked}>${name}<//>`)}
+        <th scope="col" class="number">Longest job</th>
         <th scope="col" class="number">In</th>
         <th scope="col" class="number">Done</th>
       </tr></thead>
@@ -62,6 +63,7 @@ function List({ site, asked }) {
         <td class="number">${duration(each.oldest_age_s)}</td>
         <td class="number">${count(each.in_flight)}</td>
         <td class="number">${count(each.delayed)}</td>
+        <td class="number">${duration(each.oldest_running_s)}</td>
         <td class="number">${rate(rates[each.queue]?.enqueued)}</td>
         <td class="number">${rate(rates[each.queue]?.acknowledged)}</td>
       </tr>`)}</tbody>
