@@ -17,6 +17,7 @@ from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 from mufakat._threads import Threads
+from mufakat._working.loop_watch import LoopWatch
 
 from .world import World
 
@@ -80,6 +81,8 @@ def threads_of(world: World) -> Iterator[None]:
     with ExitStack() as pools:
         for pool in (ThreadPoolExecutor, Threads):
             pools.enter_context(replaced(pool, submit=_switch_by_loop(world.loop, submit_there, pool.submit)))
+        start_thread = _switch_by_loop(world.loop, lambda _: None, LoopWatch.start_thread)
+        pools.enter_context(replaced(LoopWatch, start_thread=start_thread))
         yield
 
 

@@ -33,12 +33,13 @@ def program(number: int, nodes: str, **replaced: str) -> str:
 class Process:
     """Runs a command in its own process group, so that its children can be killed with it."""
 
-    def __init__(self, folder: Path, *command: str) -> None:
+    def __init__(self, folder: Path, *command: str, environ: dict[str, str] | None = None) -> None:
         self.log = folder / f"{len(list(folder.glob('*.log')))}.log"
         with self.log.open("wb") as log:
             self._process = subprocess.Popen(
                 [str(BIN / command[0]), *command[1:]],
                 cwd=folder,
+                env={**os.environ, **(environ or {})},
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
@@ -62,13 +63,16 @@ class Process:
         """Waits for the process and returns its exit code."""
         return self._process.wait(seconds)
 
+    def output(self) -> str:
+        return self.log.read_text("utf-8", "replace")
+
     def __enter__(self) -> "Process":
         return self
 
     def __exit__(self, *_: object) -> None:
         self.kill()
         # pytest shows this output if the test fails.
-        print(self.log.read_text("utf-8", "replace"))
+        print(self.output())
 
 
 def run(folder: Path, file: str) -> str:

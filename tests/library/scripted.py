@@ -37,6 +37,9 @@ DEFAULT_SCRIPT: dict[str, ScriptedResponse] = {
 }
 STALE = {"ok": False, "reason": "stale_receipt"}
 NOT_HELD = {"ok": False, "reason": "not_held"}
+CANCELLED = (499, {"ok": False, "reason": "cancelled", "detail": "The request was cancelled."})
+#: With this script, the test itself sends the last responses of cancelled requests.
+LATE: dict[str, Any] = {"$cancel": None}
 NO_LEADER = (503, {"reason": "no_leader", "detail": "There is no leader."})
 
 
@@ -66,7 +69,7 @@ class ScriptedNode:
 
     Args:
         script: the response per operation (`lock_acquire` for `lock.acquire`), or a function that computes it from
-            the request.
+            the request. A cancelled request ends with status 499, except with `LATE`.
     """
 
     def __init__(self, **script: ScriptedResponse | Callable[[ReceivedRequest], ScriptedResponse]) -> None:
@@ -129,7 +132,9 @@ class ScriptedNode:
                 self.asked.append(asked)
                 said = self.script.get(operation.replace(".", "_"))
                 said = said(asked) if callable(said) else said
-                if said is not None:
+                if operation == "$cancel" and operation not in self.script:
+                    await socket.send_str(msgspec.json.encode([(body["of"], *CANCELLED)]).decode())
+                elif said is not None:
                     status, told = said if isinstance(said, tuple) else (200, said)
                     await asked.answer(status, **told)
         return socket

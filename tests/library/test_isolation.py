@@ -13,7 +13,7 @@ import mufakat.sync
 from mufakat import _isolation
 from mufakat.messages import Consumer
 from tests.helpers import eventually
-from tests.library.scripted import ReceivedRequest, ScriptedNode, concurrently, given, scripted
+from tests.library.scripted import LATE, ReceivedRequest, ScriptedNode, concurrently, given, scripted
 
 
 def delivery(name: str) -> dict[str, Any]:
@@ -69,7 +69,7 @@ async def test_suspect_starts_after_other_messages_are_finished_or_requeued():
 
 
 async def test_workers_of_all_queues_pause_until_the_suspect_is_done():
-    async with scripted() as (client, node):
+    async with scripted(**LATE) as (client, node):
         jobs = jobs_of(client, "q", "other")
         async with concurrently(client.run()):
             other, first = await node.wait_asked("queue.consume", 2), await node.wait_asked("queue.consume")

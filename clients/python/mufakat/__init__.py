@@ -8,6 +8,7 @@
 `mufakat.sync` offers the same API for programs without asyncio.
 """
 
+from ._working.run import current_message
 from .backoff import Backoff
 from .caches import Cache, Change
 from .client import Client, connect
@@ -60,4 +61,5 @@ __all__ = [
     "VersionMismatch",
     "Worker",
     "connect",
+    "current_message",
 ]

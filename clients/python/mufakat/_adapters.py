@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from base64 import b64decode, b64encode
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 from ._client_base import ClientBase
 from .errors import MufakatError
+from .messages import Message, reason_of
 
 #: Delay before a retry after a temporary error.
 PAUSE_SECONDS = 1.0
+
+Decoded = TypeVar("Decoded")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -25,8 +29,36 @@ def as_value(data: bytes) -> str | dict[str, str]:
 
 
 def as_bytes(value: Any) -> bytes:
-    """Reverses `as_value`."""
-    return value.encode() if isinstance(value, str) else b64decode(value["base64"])
+    """Reverses `as_value`. Raises `ValueError` for any other value."""
+    match value:
+        case str():
+            return value.encode()
+        case {"base64": str(encoded)}:
+            return b64decode(encoded)
+    raise ValueError(f"expected a string, but got {type(value).__name__}")
+
+
+def undecodable(error: BaseException) -> str:
+    """Returns the reason that is stored with a message that an adapter cannot decode."""
+    return f"the message cannot be decoded: {reason_of(error)}"
+
+
+async def retry_unknown(message: Message[Any], task: object) -> None:
+    """Requeues a task that is not registered, with a backoff. During a deployment, a newer worker may know it."""
+    reason = f"the worker does not know the task {task!r}"
+    if await message.fail(reason):
+        outcome = "is now a dead letter" if message.state_after_nack == "dead" else "will be retried"
+        logger.warning("%r %s: %s", message, outcome, reason)
+
+
+def decoded(message: Message[Any], decode: Callable[[Any], Decoded], client: ClientBase) -> Decoded | None:
+    """Returns `decode(payload)`. If that raises, the message becomes a dead letter and the result is None."""
+    try:
+        return decode(message.payload)
+    except Exception as error:
+        logger.error("%r becomes a dead letter: %s", message, undecodable(error))
+        client.background.start(message.reject(reason=undecodable(error)), f"mufakat rejects {message!r}")
+        return None
 
 
 async def pause_after(error: MufakatError, queue: str, client: ClientBase) -> None:

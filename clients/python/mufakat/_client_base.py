@@ -10,7 +10,7 @@ import asyncio
 import os
 import socket
 import sys
-from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from secrets import token_hex
 from types import TracebackType
@@ -20,17 +20,20 @@ from weakref import WeakKeyDictionary, WeakSet
 from ._arguments import addresses_of, key_of, seconds, ssl_context_for, token_of
 from ._connection.breaker import Breaker, RejectedKeys
 from ._connection.calls import Calls
-from ._connection.link import ParseFloat
+from ._connection.link import OnLost, ParseFloat
 from ._connection.nodes import Nodes
 from ._isolation import Isolation
 from ._tasks import Background
 from ._threads import THREAD
+from ._working.handler import Handler
 from .errors import Deadlock
 
 #: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.
 TIMEOUT_SECONDS = 10.0
 #: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
+#: The part of that time in which `close` waits for the responses of cancelled requests.
+CANCELLED_SECONDS = 0.5
 #: A circuit breaker tests whether a service is back by requesting this cache key or lock, with this TTL.
 PROBE_KEY = "mufakat:look"
 PROBE_TTL_SECONDS = 1.0
@@ -116,7 +119,7 @@ class ClientBase:
         self._timeout = seconds(timeout, "timeout", above=True)
         self.refused_values: RejectedKeys = RejectedKeys()
         #: The workers that `Client.run` starts.
-        self.workers: list[Callable[[], Coroutine[Any, Any, None]]] = []
+        self.workers: list[Handler] = []
         self._begin()
         _clients.add(self)
 
@@ -132,8 +135,7 @@ class ClientBase:
             for each in tuple(holders):
                 each.on_lost()
 
-        nodes = Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost)
-        self._calls = Calls(nodes, self._timeout)
+        self._calls = self.new_calls(on_lost)
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
@@ -145,6 +147,10 @@ class ClientBase:
         #: The event loop that owns this state. The first call sets it.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._with_loop: AsyncGenerator[None, None] | None = None
+
+    def new_calls(self, on_lost: OnLost | None = None) -> Calls:
+        """Returns a request sender with connections of its own. Another thread may use it in its own event loop."""
+        return Calls(Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost), self._timeout)
 
     @property
     def calls(self) -> Calls:
@@ -212,10 +218,21 @@ class ClientBase:
         calls = self.calls
         for each in tuple(self.holders):
             each.on_closed()
-        await self.background.finish(CLOSE_SECONDS)
+        await self.finish_requests(CLOSE_SECONDS)
         await self.cache_breaker.close()
         await self.lock_breaker.close()
         await calls.nodes.close()
+
+    async def finish_requests(self, seconds: float) -> None:
+        """Waits up to `seconds` for the background requests, then cancels them.
+
+        A cancelled request may still deliver a message or grant a lock. A background request undoes that, so the
+        responses of the cancelled requests must arrive first.
+        """
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + seconds
+        await self.calls.nodes.wait_cancelled(min(seconds, CANCELLED_SECONDS))
+        await self.background.finish(max(until_s - loop.time(), 0.0))
 
     async def see_through(self, work: Coroutine[Any, Any, object], seconds: float) -> None:
         """Runs `work` in the background and waits up to `seconds` for it. Cancelling the caller does not stop it."""

@@ -89,7 +89,12 @@ class Body:
         return self.is_current_task and is_ours_alone and isinstance(error, asyncio.CancelledError)
 
 
-def is_stopped_by(error: BaseException) -> bool:
-    """Returns True if the current task itself was cancelled, and False if only something that it awaited was."""
-    task = asyncio.current_task()
-    return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
+def is_failure(error: BaseException) -> bool:
+    """Returns True if a handler that ends with this error has failed. Other errors mean that the program stops."""
+    if isinstance(error, SystemExit):
+        return error.code not in (0, None)
+    if isinstance(error, asyncio.CancelledError):
+        # The handler has failed if only something that it awaited was cancelled.
+        task = asyncio.current_task()
+        return task is None or not task.cancelling()
+    return isinstance(error, Exception)

@@ -21,6 +21,8 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
+from importlib import import_module
+from importlib.util import find_spec
 from itertools import count
 from math import inf
 from queue import Empty, SimpleQueue
@@ -42,6 +44,9 @@ from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 from .messages import END_SECONDS, Message
 
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
+# A program may use kombu without Celery.
+if find_spec("celery") is not None:
+    import_module("._celery.bad_messages", __package__)
 
 #: Default of `visibility_timeout`: the time after which the tasks of a dead worker are redelivered.
 VISIBILITY_SECONDS = 30.0
@@ -88,6 +93,8 @@ class Channel(RoutingChannel):
         self._transport = connection
         #: Acks and nacks that the cluster has not confirmed yet. They still count against the prefetch limit.
         self._ending: set[Future[None]] = set()
+        #: The errors of failed tasks by delivery tag, until Celery settles their messages.
+        self._failures: dict[str, str] = {}
 
     @cached_property
     def _prefetcher(self) -> Prefetcher:
@@ -155,14 +162,27 @@ class Channel(RoutingChannel):
         self._transport.wake()
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        self._failures.pop(delivery_tag, None)
         self._end(delivery_tag, acknowledge)
         super().basic_ack(delivery_tag, multiple)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """Requeues the message, or moves it to the dead letters."""
-        self._end(delivery_tag, lambda taken: taken.nack() if requeue else taken.reject())
+        why = self._failures.pop(delivery_tag, None)
+        self._end(delivery_tag, lambda taken: taken.nack(reason=why) if requeue else taken.reject(reason=why))
         # Remove it from kombu's unacknowledged messages, so that it is not requeued again on close.
         self.qos.ack(delivery_tag)
+
+    def note_failure(self, delivery_tag: str, reason: str) -> None:
+        """Sets the reason for a later `basic_reject`."""
+        if delivery_tag in self._transport.taken:
+            self._failures[delivery_tag] = reason
+
+    def settle(self, delivery_tag: str, end: Callable[[Message[Any]], Coroutine[Any, Any, object]]) -> None:
+        """Settles a message of a queue with `end`, instead of a later ack or reject. Ignores a broadcast."""
+        taken = self._transport.taken.get(delivery_tag)
+        if isinstance(taken, Message):
+            self._end(delivery_tag, lambda _: end(taken))
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Requeues all unacknowledged messages. Their next delivery has the flag `redelivered`."""

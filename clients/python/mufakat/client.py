@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Sequence
 
 from ._client_base import TIMEOUT_SECONDS, ClientBase
+from ._working.run import DRAIN_SECONDS, Run
+from ._working.sigterm import listening
 from .backoff import Backoff
 from .caches import Cache
 from .locks import Lock
@@ -84,24 +85,25 @@ class Client(ClientBase):
         """Returns the cache. `prefix` is prepended to every key."""
         return Cache(self, prefix)
 
-    async def run(self) -> None:
-        """Runs all workers registered on this client's queues, until the task is cancelled.
+    async def run(self, *, drain: float = DRAIN_SECONDS) -> None:
+        """Runs all workers registered on this client's queues, until the task is cancelled or SIGTERM arrives.
+
+        On cancellation, the messages of async functions are requeued immediately. Running threads finish first.
+
+        SIGTERM is handled only in the main thread, and only if the program has no handler for it. Running jobs may
+        then finish, the rest is requeued, and the process ends by that signal.
+
+        Args:
+            drain: seconds that running jobs get after SIGTERM, or after a job has failed with `sys.exit`.
 
         Raises:
             RuntimeError: no worker is registered.
-            MufakatError: a worker cannot continue; see `Worker.run`.
+            MufakatError: access to a queue was denied, or no node was reachable at the start.
+            SystemExit: a job has called `sys.exit`.
         """
-        if not self.workers:
-            raise RuntimeError(
-                "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
-                "of this client, and import the module that defines it."
-            )
-        try:
-            async with asyncio.TaskGroup() as group:
-                for run in self.workers:
-                    group.create_task(run())
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        run = Run(self, self.workers, drain)
+        with listening(run):
+            await run.run()
 
 
 def connect(

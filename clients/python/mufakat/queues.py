@@ -1,30 +1,24 @@
 """The queue API: sending, consuming and workers. `messages` handles delivered messages.
 
 A message stays in its queue until it is acknowledged, and no other consumer gets it while a worker function handles
-it. At shutdown, an async worker function is cancelled and its message is requeued immediately. A plain function
-runs in a thread and cannot be cancelled, so shutdown waits until it returns. To stop sooner, exit the process.
+it. `_working` runs the workers.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from contextlib import suppress
-from contextvars import copy_context
 from datetime import UTC, datetime
-from functools import partial
-from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Generic, Literal, ParamSpec, overload
 
 from ._arguments import concurrency_of, key_of, seconds, several, text
 from ._client_base import ClientBase
-from ._tasks import is_stopped_by
-from ._threads import Threads
 from ._values import BATCH_MAX, batches
+from ._working.handler import Handler
+from ._working.run import DRAIN_SECONDS, Run
+from ._working.sigterm import listening
 from .backoff import Backoff
-from .errors import MufakatError
-from .messages import END_SECONDS, RETRY, Consumer, Draft, Message, Payload, reason_of
+from .messages import RETRY, Consumer, Draft, Message, Payload
 from .moves import Moving
 from .queue_admin import PAGE_MAX as PAGE_MAX
 from .queue_admin import Administering
@@ -251,7 +245,7 @@ class Queue(Administering, Scheduling, Moving):
 
         def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
             worker = Worker(self, function, type, retry, concurrency)
-            self.client.workers.append(worker.run)
+            self.client.workers.append(worker._handler)
             return worker
 
         return make if function is None else make(function)
@@ -322,121 +316,13 @@ class Worker(Generic[Arguments]):
         self.queue = queue
         self.__name__: str = getattr(function, "__name__", "worker")
         self.__doc__ = function.__doc__
-        self._function = function
-        self._type = type
-        # A nack without a delay uses the backoff of the queue.
-        self._retry = Backoff(first=0.0) if retry is None else retry
-        self._concurrency = concurrency
+        self._handler = Handler(self.__name__, function, queue.name, queue._visibility, type, retry, concurrency)
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:
-        return self._function(*args, **options)
+        return self._handler.function(*args, **options)
 
-    async def run(self) -> None:
-        """Processes messages until the task is cancelled.
-
-        On cancellation, the messages of async functions are requeued immediately. Running threads finish first.
-
-        Raises:
-            MufakatError: access to the queue was denied, or no node was reachable at the start.
-        """
-        # Do not use the loop's default executor. Workers could occupy its few threads and block DNS lookups.
-        threads = Threads(self._concurrency, self.__name__)
-        try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._warn_of_lower_limit())
-                async for message in self.queue.consume(type=self._type, concurrency=self._concurrency):
-                    group.create_task(self._work(message, threads), name=f"{self.__name__} {message.id}")
-        except ExceptionGroup as errors:
-            # `_work` catches the errors of the worker function, so this error comes from `consume`.
-            raise errors.exceptions[0] from None
-        finally:
-            threads.close()
-
-    async def _warn_of_lower_limit(self) -> None:
-        if self._retry.max_attempts is None:
-            return
-        # `consume` reports an unreachable cluster or a missing permission.
-        with suppress(MufakatError):
-            limit = (await self.queue.stats())["settings"]["max_deliveries"]
-            if 0 < limit < self._retry.max_attempts:
-                logger.warning(
-                    "%s has max_attempts=%d, but queue %r allows only %d deliveries: raise its `max_deliveries`",
-                    self.__name__, self._retry.max_attempts, self.queue.name, limit,
-                )  # fmt: skip
-
-    async def _call(self, payload: Any, threads: Threads) -> None:
-        # Widen the type, because the type checker cannot know that the function takes one argument.
-        function: Callable[..., Any] = self._function
-        if iscoroutinefunction(function):
-            await function(payload)
-        else:
-            result = await self._call_in_thread(payload, threads)
-            if isawaitable(result):
-                # The function is async but has a synchronous decorator, so its coroutine must still be awaited.
-                task = asyncio.current_task()
-                if task is not None and task.cancelling():
-                    # `_call_in_thread` ignored a cancellation. Repeat it, so that it stops the coroutine.
-                    task.cancel()
-                await result
-
-    async def _call_in_thread(self, payload: Any, threads: Threads) -> Any:
-        """Runs the function in a thread and returns its result.
-
-        If the calling task is cancelled while the function runs, this method keeps waiting for the thread. That is
-        safe, because the task handles only one message and then ends. A second cancellation ends the waiting.
-        """
-        submitted = threads.submit(partial(copy_context().run, _call, self._function, payload))
-        ending = asyncio.wrap_future(submitted)
-        try:
-            try:
-                await asyncio.wait({ending})
-            except asyncio.CancelledError:
-                # Do not wait if the function has not started, or if the client is closed and cannot send an ack.
-                if submitted.cancel() or self.queue.client.calls.nodes.is_closed:
-                    raise
-                done, _ = await asyncio.wait({ending}, timeout=END_SECONDS)
-                if not done:
-                    logger.warning("%s is stopping, and waits for its thread to finish", self.__name__)
-                    await asyncio.wait({ending})
-        except asyncio.CancelledError:
-            ending.cancel()
-            raise
-        return ending.result()
-
-    async def _work(self, message: Message[Any], threads: Threads) -> None:
-        isolation = self.queue.client.isolation
-        is_last = self._retry.is_last(message.delivery)
-        try:
-            async with message:
-                marks = is_last and (message.is_suspect or isolation.is_alone(message))
-                try:
-                    await isolation.last_attempt.before_start(message, marks=marks)
-                except asyncio.CancelledError:
-                    await self.queue.client.see_through(message.give_back(), END_SECONDS)
-                    raise
-                if not message.lost:
-                    await self._attempt(message, threads, is_last=is_last)
-        finally:
-            isolation.last_attempt.after_end(message)
-
-    async def _attempt(self, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
-        try:
-            await self._call(message.payload, threads)
-        except (Exception, asyncio.CancelledError) as error:
-            if is_stopped_by(error):
-                raise
-            logger.exception("%s failed on %r%s", self.__name__, message, " for the last time" * is_last)
-            reason = reason_of(error)
-            delay = self._retry.delay(message.delivery)
-            end = message.reject(reason=reason) if is_last else message.nack(delay, reason=reason)
-            await self.queue.client.see_through(end, END_SECONDS)
-            if message.state_after_nack == "dead":
-                logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)
-
-
-def _call(function: Callable[..., Any], payload: Any) -> Any:
-    """Calls the function, and converts `StopIteration` to `RuntimeError` because a future cannot carry it."""
-    try:
-        return function(payload)
-    except StopIteration as error:
-        raise RuntimeError("The function raised StopIteration.") from error
+    async def run(self, *, drain: float = DRAIN_SECONDS) -> None:
+        """Like `Client.run`, for this worker only."""
+        run = Run(self.queue.client, [self._handler], drain)
+        with listening(run):
+            await run.run()

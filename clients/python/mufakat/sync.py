@@ -29,6 +29,9 @@ from ._sync.queues import DeadLetters as DeadLetters
 from ._sync.queues import Message as Message
 from ._sync.queues import Queue as Queue
 from ._threads import Portal
+from ._working.run import DRAIN_SECONDS, Run
+from ._working.run import current_message as current_message
+from ._working.sigterm import listening
 from .backoff import Backoff
 from .caches import Change as Change
 from .errors import LockLost as LockLost
@@ -105,11 +108,15 @@ class Client:
         """Starts `work` with the underlying asyncio client, and returns a future for its result."""
         return self._portal.begin(work(self._client))
 
-    def run(self) -> None:
-        """Runs all workers until Ctrl-C, then waits for running handlers. A second Ctrl-C skips the wait."""
+    def run(self, *, drain: float = DRAIN_SECONDS) -> None:
+        """Runs all workers until Ctrl-C, then waits for running handlers. A second Ctrl-C skips the wait.
 
-        async def start() -> asyncio.Task[None]:
-            return asyncio.create_task(self._client.run())
+        `mufakat.Client.run` describes SIGTERM and `drain`.
+        """
+
+        async def start() -> tuple[Run, asyncio.Task[None]]:
+            run = Run(self._client, self._client.workers, drain)
+            return run, asyncio.create_task(run.run())
 
         async def see() -> None:
             await asyncio.wait({running})
@@ -119,13 +126,14 @@ class Client:
             running.cancel()
             await asyncio.wait({running})
 
-        running = self._portal.run(start())
-        try:
-            self._portal.run(see())
-        except BaseException:
-            with suppress(Unavailable):
-                self._portal.run(stop())
-            raise
+        run, running = self._portal.run(start())
+        with listening(run):
+            try:
+                self._portal.run(see())
+            except BaseException:
+                with suppress(Unavailable):
+                    self._portal.run(stop())
+                raise
 
     def close(self) -> None:
         """Releases held locks, finishes pending background requests, and disconnects."""

@@ -7,7 +7,9 @@
 A task passes through these states::
 
     sent ──> received by a worker with free capacity ──the task ends──> acknowledged
-               ^                   ├──the worker shuts down──> requeued immediately
+               ^                   ├──it cannot be decoded──> dead letter
+               │                   ├──the worker does not know the task──> requeued after a backoff
+               │                   ├──the worker shuts down──> requeued immediately
                └───────────────────┴──the worker dies──> requeued after `visibility`
 
 A task is acknowledged only after it has finished, unless its `ack_type` requests otherwise. A task can therefore
@@ -18,10 +20,8 @@ Use `MufakatScheduler` instead of `TaskiqScheduler` to run several schedulers at
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextvars import ContextVar
-from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -33,15 +33,18 @@ from taskiq import (
     ResultGetError,
     ScheduledTask,
     ScheduleSource,
+    TaskiqMessage,
     TaskiqResult,
     TaskiqScheduler,
 )
 from taskiq.depends.progress_tracker import TaskProgress
 
-from ._adapters import acknowledge, as_bytes, as_value, pause_after
+from ._adapters import as_bytes, as_value, decoded, pause_after, retry_unknown
 from ._encoding import NotFinite, check_finite
+from ._taskiq.deliveries import Deliveries, give_back
 from ._taskiq.occurrences import Occurrence, Occurrences
 from ._taskiq.send_once import send_once
+from ._working.loop_watch import LoopWatch
 from .client import connect
 from .errors import MufakatError
 from .messages import Consumer, Message
@@ -87,8 +90,8 @@ class MufakatBroker(AsyncBroker):
         self._queue = self._client.queue(queue_name, visibility=visibility)
         self._visibility = visibility
         self._prefetch = prefetch
-        #: Messages that were passed to taskiq and may still be unacknowledged.
-        self._taken: WeakSet[Message[Any]] = WeakSet()
+        #: Each item exists while its `listen` runs, or while taskiq has one of its messages.
+        self._deliveries: WeakSet[Deliveries] = WeakSet()
 
     async def kick(self, message: BrokerMessage) -> None:
         """Sends a task. A task of a `MufakatScheduler` is skipped if another scheduler has sent it."""
@@ -111,32 +114,55 @@ class MufakatBroker(AsyncBroker):
             MufakatError: access to the queue was denied.
         """
         consumer = Consumer(self._client, self._queue.name, self._visibility, 0)
+        self._deliveries.add(deliveries := Deliveries(self._client))
         waiting: list[Message[Any]] = []
         try:
-            while True:
-                try:
-                    waiting += await consumer.take_to_run(self._prefetch, WAIT_SECONDS)
-                except MufakatError as error:
-                    await pause_after(error, self._queue.name, self._client)
-                while waiting:
-                    message = waiting.pop(0)
-                    self._taken.add(message)
-                    yield AckableMessage(data=as_bytes(message.payload), ack=partial(acknowledge, message))
+            with LoopWatch(self._client) as watch:
+                while True:
+                    try:
+                        waiting += await consumer.take_to_run(self._prefetch, WAIT_SECONDS)
+                    except MufakatError as error:
+                        await pause_after(error, self._queue.name, self._client)
+                    watch.keep(*waiting)
+                    while waiting:
+                        await watch.before_start(waiting[0])
+                        message = waiting.pop(0)
+                        if not message.lost and (data := self._data_of(message)) is not None:
+                            yield AckableMessage(data=data, ack=deliveries.ack_function(message))
         finally:
-            await _give_back(waiting)
+            deliveries.is_listening = False
+            await give_back(*waiting)
+
+    def _data_of(self, message: Message[Any]) -> bytes | None:
+        """Returns the bytes of a task. If this worker cannot run it, settles the message and returns None.
+
+        taskiq itself would skip such a task. From version 0.13 on, it also acknowledges it.
+        """
+        data = decoded(message, as_bytes, self._client)
+        # A program may also listen without running tasks.
+        if data is None or not (self.is_worker_process or self.local_task_registry):
+            return data
+        task = decoded(message, lambda _: self._parse(data), self._client)
+        if task is None:
+            return None
+        if self.find_task(task.task_name) is None:
+            self._client.background.start(retry_unknown(message, task.task_name), f"mufakat requeues {message!r}")
+            return None
+        return data
+
+    def _parse(self, data: bytes) -> TaskiqMessage:
+        task = self.formatter.loads(data)
+        task.parse_labels()
+        return task
 
     async def shutdown(self) -> None:
         """Requeues unfinished tasks and disconnects."""
         try:
             await super().shutdown()
         finally:
-            await _give_back([message for message in self._taken if not message.has_ended])
+            for deliveries in tuple(self._deliveries):
+                await deliveries.give_back()
             await self._client.close()
-
-
-async def _give_back(messages: Sequence[Message[Any]]) -> None:
-    # Ignore errors: a message that cannot be requeued now is redelivered after its visibility timeout.
-    await asyncio.gather(*(message.give_back() for message in messages), return_exceptions=True)
 
 
 class MufakatScheduler(TaskiqScheduler):

@@ -179,3 +179,17 @@ async def test_command_of_a_suspended_worker_is_stopped_and_not_acknowledged(nod
         assert b"stopped\n" == await worker.stdout.readline()
         worker.send_signal(signal.SIGCONT)
         await eventually(queue.dead.list)
+
+
+def test_schedule_variables_are_empty_unless_the_headers_fit_into_the_environment(node, key):
+    with mufakat.sync.connect(node) as mk:
+        for name in ("a b=c", None, 7, "a\0b", "n" * 10_000):
+            mk.queue(key).send(1, headers=None if name is None else {"mufakat.schedule": name})
+
+    script = 'echo "[$MUFAKAT_SCHEDULE$MUFAKAT_DUE]"'
+    done = subprocess.run(
+        [MUFAKAT, "queue", "run", "--node", node, "--idle", "0", key, "--", "sh", "-c", script],
+        capture_output=True, text=True, check=True, timeout=30,
+    )  # fmt: skip
+
+    assert done.stdout.splitlines() == ["[a b=c]", "[]", "[]", "[]", "[]"]

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from celery import Celery
+from celery.exceptions import NotRegistered
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import sync
@@ -167,3 +168,10 @@ def test_worker_continues_during_a_rolling_restart(running, shared_app, shared):
         running.backend.start(node)
         wait_until(lambda port=node.client_port: is_ready(port))
     wait_until(lambda: shared_app.control.ping(timeout=0.5))
+
+
+def test_sender_of_an_unknown_task_gets_not_registered_at_once(app, nodes, tmp_path):
+    """The message is still retried, like a dead letter that an operator redrives."""
+    write_tasks(tmp_path, nodes, 30)
+    with worker(tmp_path, "one"), pytest.raises(NotRegistered):
+        app.send_task("tasks.mistyped").get(timeout=20)

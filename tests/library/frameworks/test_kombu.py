@@ -18,6 +18,7 @@ from kombu.exceptions import OperationalError
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import sync
 from mufakat._celery import transient
+from tests.cluster.tools import wait_until
 from tests.library.brokers import url_of
 from tests.library.scripted import ScriptedNode
 
@@ -297,3 +298,14 @@ def test_result_is_sent_through_the_cache_or_a_queue_as_the_sender_expects(url, 
 
         assert "told" == connection.default_channel.basic_get(waits, no_ack=True).payload
     assert mk.queue(waits).stats()["ready"] == 1
+
+
+def test_polling_skips_a_foreign_message_and_keeps_it_as_a_dead_letter(url, mk, key):
+    mk.queue(key).send({"from": "curl"})
+    with Connection(url) as connection, connection.SimpleQueue(key) as queue:
+        queue.put("ours")
+
+        assert "ours" == queue.get_nowait().payload
+
+    (letter,) = wait_until(mk.queue(key).dead.list)
+    assert letter.reason.startswith("the message cannot be decoded")

@@ -10,11 +10,12 @@ import pytest
 from taskiq.kicker import AsyncKicker
 
 from mufakat import _adapters, connect
+from mufakat._taskiq import deliveries
 from mufakat.errors import Refused
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
 from tests.helpers import eventually
 from tests.library.adapters import Process, program, run
-from tests.library.scripted import given, scripted
+from tests.library.scripted import LATE, given, scripted
 
 #: A task that records its process id, and finishes when the test creates the file `go`.
 HOLD = """
@@ -122,7 +123,7 @@ async def test_prefetched_tasks_are_requeued_when_the_worker_stops_listening(nod
 
 async def test_worker_that_stops_listening_cancels_its_pending_request():
     """A task that arrives at that moment is requeued for another worker."""
-    async with scripted() as (_, node):
+    async with scripted(**LATE) as (_, node):
         broker = MufakatBroker(node.address)
         listening = broker.listen()
         waiting = asyncio.ensure_future(anext(listening))
@@ -152,4 +153,23 @@ async def test_worker_retries_temporary_errors_and_raises_permanent_errors(monke
         assert b"a task" == (await anext(listening)).data
         with pytest.raises(Refused, match="needs a token"):
             await anext(listening)
+        await broker.shutdown()
+
+
+@pytest.mark.parametrize("is_listening", [True, False])
+async def test_task_that_taskiq_drops_is_requeued(is_listening, monkeypatch):
+    """taskiq drops a task if a middleware raises an error. A stopping worker drops its unstarted tasks."""
+    monkeypatch.setattr(deliveries, "DROPPED_SECONDS", 0)
+    async with scripted(queue_deq=given("a task")) as (_, node):
+        broker = MufakatBroker(node.address)
+        listening = broker.listen()
+        task = await anext(listening)
+        if not is_listening:
+            await listening.aclose()
+
+        del task
+
+        nack = (await node.wait_asked("queue.nack")).body
+        assert ("reason" in nack, "unseen" in nack) == (is_listening, not is_listening)
+        await listening.aclose()
         await broker.shutdown()

@@ -23,10 +23,11 @@ from typing import Any, NamedTuple
 import mufakat
 
 from .. import sync
-from .._adapters import pause_after
+from .._adapters import decoded, pause_after
 from .._arguments import seconds
 from ..errors import MufakatError
 from ..messages import Consumer
+from .envelope import checked_envelope
 
 #: Duration of one long poll.
 WAIT_SECONDS = 60.0
@@ -107,7 +108,14 @@ class Prefetcher:
 
     def get(self, queue: str) -> mufakat.Message[Any] | None:
         """Fetches one message without waiting. The queue need not be in the wait list."""
-        return self._site.begin(lambda client: client.queue(queue, visibility=self._visibility).take()).result()
+
+        async def take(client: mufakat.Client) -> mufakat.Message[Any] | None:
+            while (message := await client.queue(queue, visibility=self._visibility).take()) is not None:
+                if decoded(message, checked_envelope, client):
+                    return message
+            return None
+
+        return self._site.begin(take).result()
 
     def ask(self, capacity: float) -> None:
         """Requests more messages. `capacity` is the number of further messages that the channel may deliver."""
@@ -148,17 +156,18 @@ class Prefetcher:
     async def _take(self, queue: str, count: int, wait: float, client: mufakat.Client) -> bool:
         """Fetches messages into the buffer. Returns True if the queue was empty."""
         try:
-            taken = await self._consumer(queue, client).take_to_run(count, wait)
+            received = await self._consumer(queue, client).take_to_run(count, wait)
         except MufakatError as error:
             await pause_after(error, queue, client)
             return True
+        taken = [message for message in received if decoded(message, checked_envelope, client)]
         with self._lock:
             is_wanted = queue in self._wait_list
             if is_wanted:
                 self._buffer.extend(taken)
         if not is_wanted:
             await asyncio.gather(*(message.give_back() for message in taken))
-        return not taken
+        return not received
 
     def _consumer(self, queue: str, client: mufakat.Client) -> Consumer:
         if queue not in self._consumers or self._consumers[queue].calls is not client.calls:

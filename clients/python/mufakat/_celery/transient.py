@@ -70,10 +70,10 @@ class TransientMessage:
         await self._mailbox.remove(self.id)
         return True
 
-    async def reject(self) -> bool:
+    async def reject(self, *, reason: str | None = None) -> bool:
         return await self.ack()
 
-    async def nack(self) -> bool:
+    async def nack(self, *, reason: str | None = None) -> bool:
         self.delivery += 1
         return await self.give_back()
 

@@ -127,6 +127,12 @@ class Nodes:
                     node.groups |= {group}
         return all(map(self._candidates, site))
 
+    async def wait_cancelled(self, seconds: float) -> None:
+        """Waits up to `seconds` for the late responses that may have an effect to undo."""
+        links = (node.link for node in self._nodes.values())
+        if late := [each for link in links if isinstance(link, WebSocketLink) for each in link.late]:
+            await asyncio.wait(late, timeout=seconds)
+
     async def close(self) -> None:
         self.is_closed = True
         if self._on_lost is not None:

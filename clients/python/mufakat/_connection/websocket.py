@@ -106,6 +106,8 @@ class WebSocketLink:
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
+        #: The ends of the cancelled requests and subscriptions whose late results must be undone.
+        self.late: set[asyncio.Future[Any]] = set()
         self._on_lost = on_lost
         self._outgoing: list[bytes] = []
         #: Unsent large requests by id. Other requests pass them, so that a lock is renewed in time.
@@ -206,6 +208,12 @@ class WebSocketLink:
         else:
             self._pending[number] = answer, self._loop.time() + SILENT_SECONDS, None, True
             self.send_control("$cancel", number)
+            if undo is not None:
+                self.await_late(answer)
+
+    def await_late(self, end: asyncio.Future[Any]) -> None:
+        self.late.add(end)
+        end.add_done_callback(self.late.discard)
 
     # Socket I/O
 
@@ -354,6 +362,11 @@ class WebSocketEvents(Events):
         super().__init__(on_late)
         self._link = link
         self._number = number
+        self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def on_end(self, end: Exception) -> None:
+        super().on_end(end)
+        self._ended.set_result(None)
 
     def allow(self, count: int) -> None:
         if self._end is None and not self._is_closed:
@@ -362,6 +375,7 @@ class WebSocketEvents(Events):
     def close(self) -> list[dict[str, Any]]:
         if self._end is None and not self._is_closed:
             self._link.send_control("$cancel", self._number)
+            self._link.await_late(self._ended)
         return super().close()
 
 

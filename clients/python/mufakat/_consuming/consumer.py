@@ -21,7 +21,7 @@ from .._connection.subscription import Subscription
 from .._isolation import Isolation
 from .._values import as_type
 from ..backoff import Backoff
-from .message import RETRY, Message
+from .message import RETRY, Message, reason_of
 
 #: Fraction of the visibility timeout after which a message is extended.
 EXTENDED_SHARE = 1 / 3
@@ -320,6 +320,11 @@ def _convert_payload(message: Message[Any], kind: Any) -> str | None:
     try:
         message.payload = as_type(message.payload, kind)
         return None
-    except msgspec.ValidationError as error:
-        logger.error("%r does not match the type %s, and becomes a dead letter: %s", message, kind, error)
-        return f"the payload does not match the type {kind}: {error}"
+    except Exception as error:
+        detail = str(error)
+        if not isinstance(error, msgspec.ValidationError):
+            # Either the type is invalid, and this call raises again, or its `__post_init__` has failed.
+            msgspec.convert([], list[kind])
+            detail = reason_of(error)
+        logger.error("%r does not match the type %s, and becomes a dead letter: %s", message, kind, detail)
+        return f"the payload does not match the type {kind}: {detail}"

@@ -12,8 +12,9 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from .._arguments import seconds, several, text
 from .._client_base import ClientBase
+from .._connection.calls import Calls
 from .._isolation import Isolation
-from .._tasks import Body, is_stopped_by
+from .._tasks import Body, is_failure
 from ..backoff import Backoff
 from ..errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 
@@ -105,6 +106,10 @@ class Message(Generic[Payload]):
         self.renew_at_s: float = 0.0
         #: The state that the cluster reported after a nack, such as `delayed` or `dead`. Empty if unknown.
         self.state_after_nack: str = ""
+        #: The backoff that `fail` has chosen. 0 means the queue's backoff.
+        self.retry_delay: float = 0.0
+        #: True if the worker itself stops the handler. The delivery then does not count as an attempt.
+        self.is_interrupted: bool = False
         #: The latest request to settle the message.
         self._settling: Settling | None = None
         self._body: Body | None = None
@@ -148,6 +153,10 @@ class Message(Generic[Payload]):
         """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
         return await self._end("queue.nack", {"unseen": True})
 
+    async def abandon(self, delay: float) -> bool:
+        """Like `give_back`, for a handler that keeps running until this process ends within `delay` seconds."""
+        return await self._end("queue.nack", {"unseen": True, "delay": delay})
+
     async def reject(self, *, reason: str | None = None) -> bool:
         """Moves the message to the dead letters. `reason` is stored with it."""
         return await self._end("queue.reject", _reason_field(reason))
@@ -178,19 +187,23 @@ class Message(Generic[Payload]):
         if error is None:
             # A plain ack would lose the follow-up messages that the handler could not send.
             obstacle = self._settling and self._settling.obstacle
-            end = self._fail(obstacle) if obstacle else self.ack()
-        elif isinstance(error, Exception | asyncio.CancelledError) and not is_stopped_by(error):
-            end = self._fail(reason_of(error))
+            end = self.fail(obstacle) if obstacle else self.ack()
+        elif is_failure(error):
+            end = self.fail(reason_of(error))
+        elif self.is_interrupted:
+            end = self.give_back()
         else:
             # A shutdown is not a failure, so other consumers may get the message without a delay.
             end = self.nack()
         await self._consumer.client.see_through(end, END_SECONDS)
 
-    async def _fail(self, reason: str) -> bool:
+    async def fail(self, reason: str) -> bool:
+        """Ends a failed attempt. The message is retried after a backoff, or becomes a dead letter after the last."""
         retry = self._consumer.retry
         if retry is not None and retry.is_last(self.delivery):
             return await self.reject(reason=reason)
-        return await self.nack(0.0 if retry is None else retry.delay(self.delivery), reason=reason)
+        self.retry_delay = 0.0 if retry is None else retry.delay(self.delivery)
+        return await self.nack(self.retry_delay, reason=reason)
 
     def __del__(self) -> None:
         if self.is_held:
@@ -254,7 +267,7 @@ class Message(Generic[Payload]):
     def _give_up(self, settling: Settling) -> None:
         """Requeues the message if the program has ignored its failed ack. It would otherwise block its consumer."""
         if settling is self._settling and not self.is_entered and not self._lost:
-            self._consumer.client.background.start(self._fail(settling.obstacle), f"mufakat requeues {self!r}")
+            self._consumer.client.background.start(self.fail(settling.obstacle), f"mufakat requeues {self!r}")
 
     async def extend(self, visibility: float) -> None:
         """Hides the message for another `visibility` seconds. Consumers call this automatically."""
@@ -266,6 +279,12 @@ class Message(Generic[Payload]):
         answer = await self._extend({name: value for name, value in fields.items() if value is not None})
         if "expires_in_s" in answer:
             self.visibility = float(answer["expires_in_s"])
+
+    async def renew_through(self, calls: Calls) -> None:
+        """Like `renew`, for another thread. It leaves the reaction to a lost message to the message's event loop."""
+        body = {"msg_id": self.id, "receipt": self._receipt, "visibility": self._consumer.visibility}
+        answer = await calls.ask("queue.extend", body, changes=False)
+        self.visibility = answer.get("expires_in_s", self.visibility)
 
     async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         body = {"msg_id": self.id, "receipt": self._receipt, **fields}

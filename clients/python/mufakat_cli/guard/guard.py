@@ -45,7 +45,7 @@ SLOW_POLL_SECONDS = 0.5
 INIT_PID = 1
 #: The first argument of a guard that runs its command many times.
 SERVE = "serve"
-REQUEST_BYTES_MAX = 4096
+REQUEST_BYTES_MAX = 8192
 
 #: Options of prctl(2).
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
@@ -346,7 +346,8 @@ class Guard:
 def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) -> int:
     """Runs the command once for each request on a control socket. Returns the exit code for this process.
 
-    A request is `SECONDS NAME=VALUE...`, with two file descriptors: the socket for this run, and standard input.
+    A request is `SECONDS NAME=VALUE...` with null bytes as separators. It has two file descriptors: the socket for
+    this run, and standard input.
     The guard confirms a request with one byte, and later sends the exit code as one byte. If the command leaves a
     process running, the guard exits with that code instead. Otherwise a later run could kill that process.
     """
@@ -357,9 +358,9 @@ def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) ->
     with socket.socket(fileno=descriptor) as control, suppress(ConnectionError):
         control.set_inheritable(False)
         while (received := socket.recv_fds(control, REQUEST_BYTES_MAX, 2))[0]:
-            (held_s, *variables), (channel, stdin) = received[0].decode().split(), received[1]
+            (held_s, *variables), (channel, stdin) = received[0].split(b"\0"), received[1]
             control.send(b"!")
-            os.environ.update(each.partition("=")[::2] for each in variables)
+            os.environb.update(each.partition(b"=")[::2] for each in variables)
             os.dup2(stdin, 0)
             os.close(stdin)
             guard = Guard(channel, parent, True, float(held_s), grace_s)

@@ -38,9 +38,9 @@ class GuardPool:
 
         Args:
             channel: the guard's end of the socket for this run. This method closes it.
-            environ: additional environment variables, without whitespace. Each run must use the same names.
+            environ: additional environment variables, without null bytes. Each run must use the same names.
         """
-        request = " ".join([str(held_s), *map("=".join, environ.items())]).encode()
+        request = "\0".join([str(held_s), *map("=".join, environ.items())]).encode()
         loop = asyncio.get_running_loop()
         reader, writer = os.pipe()
         with channel, os.fdopen(reader, "rb", 0):

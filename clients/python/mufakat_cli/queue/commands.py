@@ -184,10 +184,12 @@ def receive_command(
 @click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands.")
 @click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
 @click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the visibility and retry delays of QUEUE.")
+@click.option("--drain", type=Seconds(), help="After SIGTERM, give running commands this time to finish.")
 @with_cluster
 def run_command(
-    cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None, *, follows_queue: bool
-) -> None:
+    cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None, drain: float | None,
+    *, follows_queue: bool,
+) -> None:  # fmt: skip
     """Run COMMAND for each message of QUEUE.
 
     COMMAND receives the value as a line on standard input. Exit code 0 acknowledges the message. If COMMAND
@@ -200,7 +202,7 @@ def run_command(
     # Imported late, so that `--help` stays fast.
     from .worker import Worker
 
-    worker = Worker(words, concurrency, idle, follows_queue=follows_queue)
+    worker = Worker(words, concurrency, idle, drain, follows_queue=follows_queue)
     sys.exit(cluster.run(lambda client: worker.run(client, queue)))
 
 

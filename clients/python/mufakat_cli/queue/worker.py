@@ -5,9 +5,9 @@
                           ├──the message was requeued──> SIGTERM
                           └──this process must exit──> SIGTERM, and the message is requeued immediately
 
-This process exits only after its commands have exited. If it is killed or suspended, the `guard` of each command
-stops that command. Each message is fetched with a separate request. The message is thus not tied to a connection,
-and is not requeued if the node that delivered it stops.
+With `--drain`, SIGTERM first lets the commands finish. This process exits only after its commands have exited. If it
+is killed or suspended, the `guard` of each command stops that command. Each message is fetched with a separate
+request. The message is thus not tied to a connection, and is not requeued if the node that delivered it stops.
 """
 
 import asyncio
@@ -22,7 +22,8 @@ from typing import Any
 import click
 
 from mufakat import Client, Message, Overloaded, Queue, Unavailable
-from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY
+from mufakat._working.jobs import Jobs
+from mufakat.messages import END_SECONDS, EXTENDED_SHARE
 
 from ..errors import CommandFailed, paused
 from ..guard.guard import FORWARDED_SIGNALS
@@ -35,6 +36,8 @@ from ..output import as_text, note, seconds, visible
 TAKE_SECONDS = 20.0
 #: Minimum time that one request waits for a message while a command is running.
 TAKE_SECONDS_MIN = 1.0
+#: The environment variables of a scheduled message: the header of each, and the most bytes that a node puts there.
+SCHEDULE_VARIABLES = {"MUFAKAT_SCHEDULE": ("mufakat.schedule", 4_096), "MUFAKAT_DUE": ("mufakat.due", 64)}
 
 
 class Worker:
@@ -44,10 +47,14 @@ class Worker:
         words: the command and its arguments.
         concurrency: maximum number of commands that run at the same time.
         idle_s: the worker exits after this time without work; None means never.
+        drain_s: the time that running commands get after SIGTERM. With None, they are stopped at once.
         follows_queue: use the queue's visibility timeout and backoff instead of the library's defaults.
     """
 
-    def __init__(self, words: Sequence[str], concurrency: int, idle_s: float | None, *, follows_queue: bool) -> None:
+    def __init__(
+        self, words: Sequence[str], concurrency: int, idle_s: float | None, drain_s: float | None, *,
+        follows_queue: bool,
+    ) -> None:  # fmt: skip
         self._follows_queue = follows_queue
         #: The queue's visibility timeout when the worker started.
         self._queue_visibility_s = 0.0
@@ -55,7 +62,9 @@ class Worker:
         self._guards = GuardPool(words, KILL_SECONDS)
         self._concurrency = concurrency
         self._idle_s = idle_s
-        self._working: set[asyncio.Task[None]] = set()
+        self._drain_s = drain_s
+        self._jobs: Jobs
+        self._receiving: asyncio.Task[None] | None = None
         #: Ids of messages whose latest attempt failed. Recorded only if `idle_s` is set, to choose the exit code.
         self._failed: set[str] = set()
         self._idle_since_s = time.monotonic()
@@ -82,49 +91,60 @@ class Worker:
                 if not stats["exists"]:
                     note(f"There is no queue `{queue}` yet; waiting for messages.")
                 async with asyncio.TaskGroup() as group:
-                    while (message := await self._next(work)) is not None:
-                        working = group.create_task(self._work(message, client), name=f"work on {message.id}")
-                        self._working.add(working)
-                        working.add_done_callback(self._on_worked)
-                await self._check_done(work)
+                    self._jobs = Jobs(group)
+                    self._receiving = group.create_task(self._receive(work, client))
+                    await asyncio.wait({self._receiving})
+                    await self._drain(self._drain_s or 0.0)
+                if self._ended_by is None:
+                    await self._check_done(work)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         except asyncio.CancelledError:
             if self._ended_by is None:
                 raise
-            return 128 + self._ended_by
-        return 0
+        return 0 if self._ended_by is None else 128 + self._ended_by
 
     def _end_by_signals(self) -> None:
         task = asyncio.current_task()
         assert task is not None, "a coroutine always runs in a task"
 
         def on_signal(number: signal.Signals) -> None:
+            drains = self._drain_s is not None and number == signal.SIGTERM and self._ended_by is None
             self._ended_by = self._ended_by or number
-            task.cancel()
+            (self._receiving if drains and self._receiving else task).cancel()
 
         add_signal_handlers(FORWARDED_SIGNALS, on_signal)
+
+    async def _receive(self, queue: Queue, client: Client) -> None:
+        while (message := await self._next(queue)) is not None:
+            self._jobs.start(message, self._work(message, client), "work on").add_done_callback(self._on_worked)
+
+    async def _drain(self, drain_s: float) -> None:
+        if running := self._jobs.unfinished():
+            click.echo(f"The worker is stopping, and gives {running} command(s) up to {seconds(drain_s)}.", err=True)
+        if unfinished := await self._jobs.drain(drain_s):
+            click.echo(f"{unfinished} command(s) did not finish within --drain.", err=True)
 
     async def _next(self, queue: Queue) -> Message[Any] | None:
         """Returns the next message, or None when the idle time has passed."""
         while True:
-            if len(self._working) >= self._concurrency:
-                await asyncio.wait(self._working, return_when=asyncio.FIRST_COMPLETED)
+            if len(self._jobs.running) >= self._concurrency:
+                await asyncio.wait(self._jobs.running, return_when=asyncio.FIRST_COMPLETED)
                 continue
             left_s = self._idle_left_s()
-            if self._working:
+            if self._jobs.running:
                 # The worker cannot exit while a command runs. Without a minimum wait, `--idle 0` would busy-loop.
                 left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:
                 return message
-            if not self._working and not self._idle_left_s():
+            if not self._jobs.running and not self._idle_left_s():
                 return None
 
     def _idle_left_s(self) -> float:
         if self._idle_s is None:
             return inf
-        return max(self._idle_s - (0.0 if self._working else time.monotonic() - self._idle_since_s), 0.0)
+        return max(self._idle_s - (0.0 if self._jobs.running else time.monotonic() - self._idle_since_s), 0.0)
 
     async def _take(self, queue: Queue, wait_s: float) -> Message[Any] | None:
         """Returns a message, or None if no message arrives in time.
@@ -136,7 +156,7 @@ class Worker:
         try:
             message = await queue.take(wait=wait_s)
         except (Unavailable, Overloaded) as error:
-            if self._idle_s is not None and not self._working:
+            if self._idle_s is not None and not self._jobs.running:
                 raise
             if not self._is_unavailable:
                 self._is_unavailable = True
@@ -151,10 +171,9 @@ class Worker:
             if failure:
                 if self._idle_s is not None:
                     self._failed.add(message.id)
-                delay_s = 0.0 if self._follows_queue else RETRY.delay(message.delivery)
                 # Send the nack in the background, so that its failure does not stop the other commands.
-                await client.see_through(message.nack(delay_s, reason=f"the command {failure}"), END_SECONDS)
-                notice = f"Message {message.id} {failure}. {_consequence(message.state_after_nack, delay_s)}"
+                await client.see_through(message.fail(f"the command {failure}"), END_SECONDS)
+                notice = f"Message {message.id} {failure}. {_consequence(message)}"
                 click.echo(visible(notice), err=True)
             else:
                 self._failed.discard(message.id)
@@ -162,8 +181,7 @@ class Worker:
             notice = f"Message {message.id} was requeued while its command was running, so the command was stopped."
             click.echo(visible(notice), err=True)
 
-    def _on_worked(self, working: asyncio.Task[None]) -> None:
-        self._working.discard(working)
+    def _on_worked(self, _: object) -> None:
         self._idle_since_s = time.monotonic()
 
     async def _call(self, message: Message[Any]) -> Exit:
@@ -171,8 +189,8 @@ class Worker:
             # If this process is suspended just before an extension, the message stays hidden only for this time.
             return (message.visibility or self._queue_visibility_s) * (1 - EXTENDED_SHARE)
 
-        environ = {"MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
-        ended = await Guarded().run_in(self._guards, time_left_s, environ, f"{as_text(message.payload)}\n".encode())
+        stdin = f"{as_text(message.payload)}\n".encode()
+        ended = await Guarded().run_in(self._guards, time_left_s, _variables(message), stdin)
         if ended.errno:
             # Stop the worker. Otherwise every message of the queue would fail and become a dead letter.
             raise OSError(ended.errno, os.strerror(ended.errno), self._words[0])
@@ -187,6 +205,17 @@ class Worker:
             raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")
 
 
+def _variables(message: Message[Any]) -> dict[str, str]:
+    """Returns the environment variables of the command. Those of a schedule are empty for other messages."""
+    variables = {"MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
+    for name, (header, bytes_max) in SCHEDULE_VARIABLES.items():
+        # Any sender can put any JSON into these headers.
+        value = message.headers.get(header)
+        is_valid = isinstance(value, str) and "\0" not in value and len(value.encode()) <= bytes_max
+        variables[name] = str(value) if is_valid else ""
+    return variables
+
+
 def _failure(ended: Exit) -> str:
     """Describes how a command failed. Returns an empty string if it succeeded."""
     if ended.has_expired:
@@ -197,13 +226,13 @@ def _failure(ended: Exit) -> str:
     return f"failed with exit code {ended.code}" if ended.code else ""
 
 
-def _consequence(state: str, delay_s: float) -> str:
-    """Describes what happens to a message that has this state after its nack."""
-    when = f"in {seconds(delay_s)}" if delay_s else "after the queue's retry delay"
+def _consequence(message: Message[Any]) -> str:
+    """Describes what happens to a message after its nack."""
+    when = f"in {seconds(message.retry_delay)}" if message.retry_delay else "after the queue's retry delay"
     return {
         "delayed": f"It will be redelivered {when}.",
         "ready": "It will be redelivered at once.",
         "dead": "That was its last attempt, so it is now a dead letter.",
         "expired": "It has expired, and will not be redelivered.",
         "cancelled": "It was cancelled, and will not be redelivered.",
-    }.get(state, "It will be redelivered if it has attempts left.")
+    }.get(message.state_after_nack, "It will be redelivered if it has attempts left.")

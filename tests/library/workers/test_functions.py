@@ -13,10 +13,11 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import queues
+from mufakat import _client_base
 from mufakat._consuming import consumer
+from mufakat._working import handler
 from tests.helpers import WITHIN_SECONDS
-from tests.library.scripted import ScriptedNode, concurrently, scripted
+from tests.library.scripted import LATE, ScriptedNode, concurrently, given, scripted
 
 
 @asynccontextmanager
@@ -88,7 +89,7 @@ async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
 @pytest.mark.parametrize("fails", [False, True])
 async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fails, monkeypatch, caplog):
     """Regression: the message was requeued immediately, so another worker processed it concurrently."""
-    monkeypatch.setattr(queues, "END_SECONDS", 0.1)
+    monkeypatch.setattr(handler, "WAIT_NOTICE_SECONDS", 0.1)
     began, may_end = Event(), Event()
 
     def work(_: int) -> None:
@@ -115,9 +116,9 @@ async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fail
 WORKS = """
 import asyncio, os, sys
 import mufakat, mufakat.sync
-from mufakat import queues
+from mufakat._working import handler
 
-queues.END_SECONDS = 0.1
+handler.WAIT_NOTICE_SECONDS = 0.1
 _, kind, address, queue = sys.argv
 mk = (mufakat if kind == "asyncio" else mufakat.sync).connect(address)
 
@@ -233,3 +234,68 @@ async def test_sys_exit_in_a_worker_ends_the_program():
         await node.deliver(7)
 
         assert "bad configuration" == await running
+
+
+@pytest.mark.parametrize(("code", "reason"), [(2, "SystemExit: 2"), (0, None), (None, None)])
+async def test_sys_exit_in_a_with_block_is_a_failure_unless_its_code_is_0(code, reason):
+    async with scripted(queue_deq=given()) as (client, node):
+        with pytest.raises(SystemExit):
+            async with await client.queue("q").take():
+                sys.exit(code)
+
+        nack = (await node.wait_asked("queue.nack")).body
+        assert (nack.get("reason"), nack["delay"] > 0) == (reason, reason is not None)
+
+
+async def test_sys_exit_in_the_last_attempt_makes_a_dead_letter_and_leaves_run():
+    async def leave(_: int) -> None:
+        sys.exit(2)
+
+    async with scripted(queue_reject={}) as (client, node):
+        client.queue("q").worker(retry=mufakat.Backoff(max_attempts=1))(leave)
+        async with concurrently(node.deliver(1)):
+            with pytest.raises(SystemExit, match="2"):
+                await client.run()
+
+        assert node.values_of("queue.reject", "reason") == ["SystemExit: 2"]
+
+
+async def test_invalid_type_stops_the_worker_and_makes_no_dead_letter():
+    async with working(print, type=dict[str, int] | dict[int, int]) as (running, node):
+        with pytest.raises(TypeError):
+            await running
+
+        assert not node.of("queue.reject")
+
+
+async def test_current_message_is_that_of_the_calling_thread():
+    seen = {}
+
+    async with scripted() as (client, node):
+        client.queue("q").worker(lambda payload: seen.update({payload: mufakat.current_message().id}))
+        async with concurrently(client.run()):
+            await node.deliver("a", "b")
+            await node.wait_asked("queue.ack", 2)
+
+    assert seen == {"a": "1", "b": "2"}
+    with pytest.raises(RuntimeError, match="only while a worker calls"):
+        mufakat.current_message()
+
+
+@pytest.mark.parametrize("operation", ["queue.consume", "queue.deq"])
+async def test_closing_client_requeues_a_message_that_crosses_its_cancellation(operation, monkeypatch):
+    """Regression: the message stayed in flight until its visibility timeout, and used up an attempt."""
+    monkeypatch.setattr(_client_base, "CANCELLED_SECONDS", 60)
+    async with scripted(**LATE) as (client, node):
+        queue = client.queue("q")
+        async with concurrently(anext(queue.consume()) if operation == "queue.consume" else queue.take(wait=60)):
+            asked = await node.wait_asked(operation)
+        closing = asyncio.create_task(client.close())
+        await node.wait_asked("$cancel")
+
+        if operation == "queue.consume":
+            await asked.push(1)
+        await asked.answer(**given())
+        await closing
+
+        assert node.values_of("queue.nack", "unseen") == [True]

@@ -1,0 +1,112 @@
+"""Makes a Celery worker keep the messages that it cannot run, and record why.
+
+| message | Celery alone | with this module |
+|---|---|---|
+| an unknown task | rejects it | retries it with a backoff, because a newer worker may know it |
+| a body that cannot be decoded | acknowledges it, so it is lost | a dead letter |
+| a malformed task | rejects it, or crashes | a dead letter |
+
+Celery's own handlers still run, so its log lines, signals and the result `NotRegistered` are unchanged. Their ack or
+reject has no effect, because the message is already settled.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Protocol, runtime_checkable
+from weakref import ref
+
+from celery import bootsteps, signals
+
+from .._adapters import retry_unknown, undecodable
+from ..messages import Message, reason_of
+
+#: The errors of Celery's parsing. Other errors, such as those of a result backend, are not the message's fault.
+MALFORMED = (AttributeError, LookupError, TypeError, ValueError)
+
+End = Callable[[Message[Any]], Coroutine[Any, Any, object]]
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+@runtime_checkable
+class OurChannel(Protocol):
+    """The channel of `mufakat.celery`. The same program may also have workers for other brokers."""
+
+    def settle(self, delivery_tag: str, end: End) -> None: ...
+
+    def note_failure(self, delivery_tag: str, reason: str) -> None: ...
+
+
+class KeepBadMessages(bootsteps.Step):
+    """Wraps the handlers of Celery's consumer."""
+
+    def __init__(self, consumer: Any, **options: Any) -> None:
+        super().__init__(consumer, **options)
+        for name, settle in _BEFORE.items():
+            setattr(consumer, name, partial(_call_both, settle, getattr(consumer, name)))
+        create = consumer.create_task_handler
+        consumer.create_task_handler = lambda *arguments: partial(_receive, create(*arguments))
+
+
+def _settle(message: Any, end: End) -> None:
+    if isinstance(message.channel, OurChannel):
+        message.channel.settle(message.delivery_tag, end)
+
+
+def _reject(message: Any, reason: str) -> None:
+    _settle(message, lambda taken: taken.reject(reason=reason))
+
+
+#: For each handler of Celery, the function that is called before it, with the same arguments.
+_BEFORE: dict[str, Callable[..., None]] = {
+    "on_unknown_task": lambda _, message, error: _settle(message, partial(retry_unknown, task=error.args[0])),
+    "on_unknown_message": lambda _, message: _reject(message, "the message is not a Celery task"),
+    "on_invalid_task": lambda _, message, error: _reject(message, undecodable(error)),
+    "on_decode_error": lambda message, error: _reject(message, undecodable(error)),
+}
+
+
+def _call_both(first: Callable[..., None], second: Callable[..., Any], *arguments: Any) -> Any:
+    first(*arguments)
+    return second(*arguments)
+
+
+def _receive(handle: Callable[[Any], Any], message: Any) -> Any:
+    try:
+        return handle(message)
+    except MALFORMED as error:
+        if not isinstance(message.channel, OurChannel):
+            raise
+        logger.exception("Celery cannot read the message %s", message.delivery_tag)
+        _reject(message, undecodable(error))
+        if not message.acknowledged:
+            # This frees the message's share of the prefetch limit.
+            message.reject()
+        return None
+
+
+def _on_failure(request_ref: ref[Any], failure: Any, *arguments: Any, **options: Any) -> Any:
+    """Records the error of a task, because Celery passes no reason when it rejects the message."""
+    request = request_ref()
+    assert request is not None, "the pool refers to a request until it has ended"
+    if isinstance(request.message.channel, OurChannel):
+        # billiard wraps an exception from a pool process.
+        error = getattr(failure.exception, "exc", None) or failure.exception
+        request.message.channel.note_failure(request.message.delivery_tag, reason_of(error))
+    return type(request).on_failure(request, failure, *arguments, **options)
+
+
+def _on_task_received(request: Any, **_: Any) -> None:
+    # A strong reference would form a cycle, which keeps each payload in memory until a garbage collection.
+    request.on_failure = partial(_on_failure, ref(request))
+
+
+def _on_worker_init(sender: Any, **_: Any) -> None:
+    sender.app.steps["consumer"].add(KeepBadMessages)
+    signals.task_received.connect(_on_task_received)
+
+
+signals.worker_init.connect(_on_worker_init)

@@ -1,0 +1,154 @@
+"""Keeps the messages of a worker while `async def` jobs block its event loop, as `requests.get` does.
+
+The loop extends the visibility timeouts, and the blocking calls of concurrent jobs add up. So a thread watches the
+loop. While the loop is blocked, that thread extends the messages through a connection of its own.
+
+The thread does this only as long as the loop moves from task to task. If one call hangs, the messages time out and
+other workers get them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from contextlib import suppress
+from inspect import CO_COROUTINE
+from math import inf
+from threading import Event, Thread, get_ident
+from time import monotonic, sleep
+from types import FrameType
+from typing import Any, Self
+from weakref import WeakValueDictionary
+
+from .._client_base import ClientBase
+from ..errors import MufakatError
+from ..messages import EXTENDED_MAX, Message
+
+#: Interval at which the thread checks the loop.
+CHECK_SECONDS = 0.1
+#: The loop counts as blocked after this fraction of the shortest visibility timeout, but within this time.
+BLOCKED_SHARE, BLOCKED_SECONDS_MAX = 1 / 12, 1.0
+#: The thread extends the messages at most once in this fraction of the shortest visibility timeout.
+EXTENDED_SHARE = 1 / 6
+#: The assumed visibility timeout of a message that follows its queue, until its first extension reports the real one.
+UNKNOWN_VISIBILITY_SECONDS = 1.0
+#: For this time after the loop was blocked, jobs start one at a time; see `LoopWatch.before_start`.
+CAUTIOUS_SECONDS = 2.0
+#: The warning names no functions of these packages.
+FRAMEWORKS = frozenset({"mufakat", "taskiq", "asyncio"})
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class LoopWatch:
+    """Watches the running loop during a `with` block, and afterwards until its messages are settled."""
+
+    def __init__(self, client: ClientBase) -> None:
+        self._client = client
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = get_ident()
+        self._messages: WeakValueDictionary[int, Message[Any]] = WeakValueDictionary()
+        self._starting = asyncio.Lock()
+        self._is_open = True
+        #: The last times at which the loop was seen blocked, and at which the thread extended the messages.
+        self._blocked_s = self._extended_s = -inf
+        #: The functions that a warning has named.
+        self._warned: set[str] = set()
+
+    def __enter__(self) -> Self:
+        self.start_thread()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_open = False
+
+    def start_thread(self) -> None:
+        """A simulation replaces this method, because the thread uses real time and real sockets."""
+        Thread(target=self._watch, name="mufakat watches the event loop", daemon=True).start()
+
+    def keep(self, *messages: Message[Any]) -> None:
+        """Includes each message while it exists. That covers the time in which its ack waits for the loop."""
+        for message in messages:
+            self._messages[id(message)] = message
+
+    async def before_start(self, message: Message[Any]) -> None:
+        """Extends the message if the loop was blocked a moment ago. The caller must then check `message.lost`.
+
+        The message may have timed out while it was still unread in the socket. The wait for the response also lets
+        the loop send the acks of earlier jobs, before this job blocks it again.
+        """
+        if monotonic() - self._blocked_s < CAUTIOUS_SECONDS:
+            async with self._starting:
+                with suppress(MufakatError):
+                    await message.renew()
+
+    # These methods run in the thread.
+
+    def _kept(self) -> list[Message[Any]]:
+        # `valuerefs` copies atomically. An iteration would fail if the loop added a message.
+        return [message for each in self._messages.valuerefs() if (message := each()) and not message.lost]
+
+    def _watch(self) -> None:
+        answered = Event()
+        while self._is_open or any(message.is_held for message in self._kept()):
+            sleep(CHECK_SECONDS)
+            if self._loop.is_closed():
+                return
+            if self._messages:
+                answered.clear()
+                # RuntimeError means that the loop has just been closed.
+                with suppress(RuntimeError):
+                    self._loop.call_soon_threadsafe(answered.set)
+                    self._stand_in_until(answered)
+
+    def _stand_in_until(self, answered: Event) -> None:
+        asked_s = monotonic()
+        #: The tasks that were running at the previous check, and at the last extension.
+        seen: object = None
+        extended_in: object = self
+        while not answered.wait(CHECK_SECONDS) and not self._loop.is_closed() and (messages := self._kept()):
+            task, now_s = asyncio.current_task(self._loop), monotonic()
+            visibility = min(each.visibility or UNKNOWN_VISIBILITY_SECONDS for each in messages)
+            if now_s - asked_s >= min(visibility * BLOCKED_SHARE, BLOCKED_SECONDS_MAX):
+                self._blocked_s = now_s
+                if task is not None and task is seen and any(each.is_held for each in messages):
+                    self._warn()
+                if task is not extended_in and now_s - self._extended_s >= visibility * EXTENDED_SHARE:
+                    self._extended_s, extended_in = now_s, task
+                    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+                        runner.run(self._extend(messages))
+                    self._blocked_s = monotonic()
+            seen = task
+
+    async def _extend(self, messages: list[Message[Any]]) -> None:
+        calls = self._client.new_calls()
+        try:
+            for first in range(0, len(messages), EXTENDED_MAX):
+                batch = (each.renew_through(calls) for each in messages[first : first + EXTENDED_MAX])
+                # Ignore errors. The loop reports an unavailable cluster when it runs again.
+                await asyncio.gather(*batch, return_exceptions=True)
+        finally:
+            await calls.nodes.close()
+
+    def _warn(self) -> None:
+        frames = _coroutines_of_program(sys._current_frames().get(self._loop_thread))
+        if frames and frames[0].f_code.co_qualname not in self._warned:
+            self._warned.add(frames[0].f_code.co_qualname)
+            names = " > ".join(each.f_code.co_name for each in frames)
+            logger.warning(
+                "%s blocks the event loop at %s:%s, so all other jobs wait: move the blocking call into "
+                "`await asyncio.to_thread(...)`, or write the job without `async`",
+                names, frames[-1].f_code.co_filename, frames[-1].f_lineno,
+            )  # fmt: skip
+
+
+def _coroutines_of_program(frame: FrameType | None) -> list[FrameType]:
+    """Returns the frames of the program's `async def` functions in a stack, outermost first."""
+    found = []
+    while frame is not None:
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if frame.f_code.co_flags & CO_COROUTINE and package not in FRAMEWORKS:
+            found.append(frame)
+        frame = frame.f_back
+    return found[::-1]

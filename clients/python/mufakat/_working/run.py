@@ -1,0 +1,183 @@
+"""One call of `run`: receives messages, starts a job for each, and stops.
+
+| cause of the stop | running jobs | end |
+|---|---|---|
+| cancellation, `sys.exit(0)` in a job | async jobs are cancelled, and threads finish | the exception propagates |
+| another exit code in a job | they get the drain time, then as above | `SystemExit` |
+| SIGTERM | they get the drain time, then all are requeued | the process ends |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, suppress
+from contextvars import ContextVar
+from time import monotonic
+from typing import Any
+
+from .._arguments import seconds
+from .._client_base import ClientBase
+from .._tasks import is_failure
+from .._threads import Threads
+from ..errors import MufakatError
+from ..messages import END_SECONDS, Consumer, Message, reason_of
+from . import sigterm
+from .handler import Handler
+from .jobs import Jobs
+from .loop_watch import LoopWatch
+
+#: Default time for running jobs after SIGTERM. Docker kills a container 10 s after that signal.
+DRAIN_SECONDS = 8.0
+DRAIN_SECONDS_MAX = 366 * 86_400.0
+#: After the drain time, a cancelled job gets this time for its `finally` blocks.
+CLEANUP_SECONDS = 1.0
+#: The last requests get this time. A job that cannot be stopped is requeued with the same delay, so that its next
+#: delivery starts after this process has ended.
+REQUEUE_SECONDS = 1.0
+#: If the event loop is blocked, the process ends this long after the drain time.
+OVERTIME_SECONDS = 4.0
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+_current: ContextVar[Message[Any]] = ContextVar("mufakat_message")
+
+
+def current_message() -> Message[Any]:
+    """Returns the message that the calling worker function handles, for its `id`, `delivery` or `headers`.
+
+    Raises:
+        RuntimeError: no worker has called this code.
+    """
+    message = _current.get(None)
+    if message is None:
+        raise RuntimeError("`current_message` works only while a worker calls its function.")
+    return message
+
+
+class Run:
+    """Runs workers until it is stopped. Create it in the event loop. It is also a `sigterm.Listener`."""
+
+    def __init__(self, client: ClientBase, handlers: Sequence[Handler], drain: float) -> None:
+        self._drain_s = seconds(drain, "drain", most=DRAIN_SECONDS_MAX)
+        if not handlers:
+            raise RuntimeError(
+                "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
+                "of this client, and import the module that defines it."
+            )
+        self.stop_seconds_max = self._drain_s + OVERTIME_SECONDS
+        self._client = client
+        self._handlers = tuple(handlers)
+        self._loop = asyncio.get_running_loop()
+        self._watch = LoopWatch(client)
+        self._stopping = asyncio.Event()
+        #: The time at which a stop was requested. No job starts afterwards.
+        self._stopped_s: float | None = None
+        self._is_terminated = False
+        self._exit: SystemExit | None = None
+
+    def on_sigterm(self) -> None:
+        self._is_terminated = True
+        self._stop()
+
+    def _stop(self) -> None:
+        if self._stopped_s is None:
+            self._stopped_s = monotonic()
+        # RuntimeError means that the event loop is closed.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._stopping.set)
+
+    async def run(self) -> None:
+        try:
+            with self._watch, ExitStack() as pools:
+                async with asyncio.TaskGroup() as group:
+                    jobs, receiving = Jobs(group), []
+                    for handler in self._handlers:
+                        # Workers could occupy the few threads of the loop's default executor, and block DNS lookups.
+                        threads = pools.enter_context(closing(Threads(handler.concurrency, handler.name)))
+                        receiving.append(group.create_task(self._warn_of_lower_limit(handler)))
+                        receiving.append(group.create_task(self._receive(handler, threads, jobs)))
+                    await self._stopping.wait()
+                    for task in receiving:
+                        task.cancel()
+                    await self._drain(jobs)
+                    if self._is_terminated:
+                        await self._end_process(jobs)
+        except ExceptionGroup as errors:
+            # `_attempt` catches the errors of the worker function, so this error comes from `_receive`.
+            raise errors.exceptions[0] from None
+        assert self._exit is not None, "only `SystemExit` and SIGTERM stop a run"
+        raise self._exit
+
+    async def _drain(self, jobs: Jobs) -> None:
+        assert self._stopped_s is not None, "a stop was requested"
+        if running := jobs.unfinished():
+            logger.warning("the worker is stopping, and gives %d job(s) up to %g s", running, self._drain_s)
+        if unfinished := await jobs.drain(self._stopped_s + self._drain_s - monotonic()):
+            logger.warning("%d job(s) did not finish within `drain`, which is %g s", unfinished, self._drain_s)
+
+    async def _end_process(self, jobs: Jobs) -> None:
+        await jobs.wait(CLEANUP_SECONDS)
+        for message in jobs.running.values():
+            if not message.has_ended:
+                self._client.background.start(message.abandon(REQUEUE_SECONDS), f"mufakat requeues {message!r}")
+        # Do not close the client. That would release the locks of threads that are still running.
+        await self._client.finish_requests(REQUEUE_SECONDS)
+        sigterm.finished(self)
+        # Never return to the program, which has not asked for that. The workers of another client may need more time.
+        await asyncio.Event().wait()
+
+    async def _warn_of_lower_limit(self, handler: Handler) -> None:
+        if handler.retry is None or handler.retry.max_attempts is None:
+            return
+        # `_receive` reports an unreachable cluster or a missing permission.
+        with suppress(MufakatError):
+            stats = await self._client.ask("queue.stats", {"queue": handler.queue}, changes=False)
+            if 0 < (limit := stats["settings"]["max_deliveries"]) < handler.retry.max_attempts:
+                logger.warning(
+                    "%s has max_attempts=%d, but queue %r allows only %d deliveries: raise its `max_deliveries`",
+                    handler.name, handler.retry.max_attempts, handler.queue, limit,
+                )  # fmt: skip
+
+    async def _receive(self, handler: Handler, threads: Threads, jobs: Jobs) -> None:
+        consumer = Consumer(self._client, handler.queue, handler.visibility, handler.concurrency, handler.retry)
+        with closing(consumer):
+            while True:
+                message = await consumer.next(handler.type)
+                self._watch.keep(message)
+                jobs.start(message, self._work(handler, message, threads), handler.name)
+
+    async def _work(self, handler: Handler, message: Message[Any], threads: Threads) -> None:
+        isolation = self._client.isolation
+        is_last = handler.retry is not None and handler.retry.is_last(message.delivery)
+        try:
+            async with message:
+                marks = is_last and (message.is_suspect or isolation.is_alone(message))
+                try:
+                    await isolation.last_attempt.before_start(message, marks=marks)
+                    await self._watch.before_start(message)
+                except asyncio.CancelledError:
+                    message.is_interrupted = True
+                    raise
+                if self._stopped_s is not None:
+                    await self._client.see_through(message.give_back(), END_SECONDS)
+                elif not message.lost:
+                    await self._attempt(handler, message, threads, is_last=is_last)
+        finally:
+            isolation.last_attempt.after_end(message)
+
+    async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
+        _current.set(message)
+        try:
+            await handler.call(message.payload, threads, self._client.calls)
+        except BaseException as error:
+            if not is_failure(error):
+                raise
+            if isinstance(error, SystemExit):
+                self._exit = self._exit or error
+                self._stop()
+            logger.exception("%s failed on %r%s", handler.name, message, " for the last time" * is_last)
+            await self._client.see_through(message.fail(reason_of(error)), END_SECONDS)
+            if message.state_after_nack == "dead":
+                logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)

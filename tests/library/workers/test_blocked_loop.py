@@ -1,0 +1,91 @@
+"""Tests the thread that extends messages while `async def` jobs block the event loop."""
+
+import asyncio
+import time
+
+import pytest
+
+import mufakat.sync
+from mufakat._working import loop_watch
+from tests.helpers import eventually
+from tests.library.scripted import STALE, concurrently, scripted
+
+pytestmark = pytest.mark.long
+
+
+def wait_blocking(condition):
+    """Blocks the event loop, like a call of `requests.get`."""
+    until = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < until
+        time.sleep(0.01)
+
+
+@pytest.fixture
+def observed(node, key):
+    """The queue of the test, through a client that does not depend on the blocked loop."""
+    with mufakat.sync.connect(node) as client:
+        yield client, client.queue(key)
+
+
+async def test_messages_are_extended_while_jobs_block_one_after_another(other, key, observed, monkeypatch, caplog):
+    """Each job blocks until the thread has extended all messages once more."""
+    client, queue = observed
+    extend, extensions, timeouts = loop_watch.LoopWatch._extend, [], []
+
+    async def counted(*arguments):
+        extensions.append(await extend(*arguments))
+
+    monkeypatch.setattr(loop_watch.LoopWatch, "_extend", counted)
+    monkeypatch.setattr(loop_watch, "EXTENDED_SHARE", 0)
+    monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 0.3)
+
+    @other.queue(key, visibility=600).worker
+    async def download(number):
+        wait_blocking(lambda: len(extensions) >= number)
+        messages = client.ask("queue.peek", {"queue": key, "state": "in_flight"}, changes=False)["messages"]
+        timeouts.append(messages[-1]["running_s"] + messages[-1]["due_in_s"])
+
+    queue.send_many([1, 2])
+    async with concurrently(other.run()):
+        await eventually(lambda: queue.stats()["acknowledged_total"] == 2)
+
+    assert 600.2 < timeouts[0] < timeouts[1]
+    (warning,) = [each for each in caplog.messages if "blocks the event loop" in each]
+    assert warning.startswith("download blocks the event loop at ") and "asyncio.to_thread" in warning
+
+
+async def test_message_of_a_call_that_hangs_goes_to_another_worker(other, key, observed):
+    _, queue = observed
+    taken = []
+
+    @other.queue(key, visibility=0.3).worker(concurrency=1)
+    async def hang(_):
+        taken.append(queue.take(wait=20))
+
+    queue.send(1)
+    async with concurrently(other.run()):
+        await eventually(lambda: taken)
+
+    assert taken[0].delivery == 2
+
+
+async def test_message_that_timed_out_while_the_loop_was_blocked_is_not_started(monkeypatch, caplog):
+    monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(loop_watch, "CAUTIOUS_SECONDS", 60)
+    # The scripted node shares the blocked loop, so it could not respond to the thread.
+    monkeypatch.setattr(loop_watch.LoopWatch, "_extend", lambda *_: asyncio.sleep(0))
+    started = []
+
+    async with scripted(queue_extend=lambda asked: STALE if asked.body["msg_id"] == "2" else {}) as (client, node):
+
+        @client.queue("q").worker
+        async def work(payload):
+            started.append(payload)
+            wait_blocking(lambda: caplog.messages)
+
+        async with concurrently(client.run()):
+            await node.deliver("blocks", "timed out", "still ours")
+            await node.wait_asked("queue.ack", 2)
+
+    assert started == ["blocks", "still ours"]

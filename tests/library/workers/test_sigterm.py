@@ -1,0 +1,153 @@
+"""Tests that the SIGTERM handling of `run` fits into the program around it."""
+
+import asyncio
+import shutil
+import signal
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+import mufakat.sync
+from tests.cluster.tools import wait_until
+from tests.library.adapters import Process
+from tests.library.scripted import concurrently, scripted
+
+#: The start of each test program.
+PROGRAM = """
+import asyncio, multiprocessing, os, signal, sys, time
+import mufakat, mufakat.sync
+from mufakat._working import run
+
+NODE, QUEUE = sys.argv[1:]
+"""
+AS_PROCESS_1 = ("unshare", "--pid", "--fork")
+
+
+@pytest.fixture
+def started(node, key, tmp_path):
+    """Returns a function that sends a message and starts a program."""
+
+    def start(text, *, before=()):
+        (tmp_path / "worker.py").write_text(PROGRAM + textwrap.dedent(text))
+        with mufakat.sync.connect(node) as client:
+            client.queue(key).send(1)
+        return Process(tmp_path, *before, sys.executable, "-u", "worker.py", node, key)
+
+    return start
+
+
+async def test_handler_is_installed_only_while_workers_run_and_never_replaces_that_of_the_program():
+    def own(*_): ...
+
+    async with scripted() as (client, node):
+        client.queue("q").worker(print)
+        try:
+            async with concurrently(client.run()):
+                await node.wait_asked("queue.consume")
+                assert callable(signal.getsignal(signal.SIGTERM))
+            assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+            for count in (2, 3):
+                async with concurrently(client.run()):
+                    await node.wait_asked("queue.consume", count)
+                    # The first run gets the program's handler while it runs, and the second before it starts.
+                    assert (signal.signal(signal.SIGTERM, own) is own) == (count == 3)
+                assert signal.getsignal(signal.SIGTERM) is own
+        finally:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+@pytest.mark.parametrize("drain", [-1, float("inf"), "8", None])
+async def test_invalid_drain_time_is_rejected(drain):
+    async with scripted() as (client, _):
+        client.queue("q").worker(print)
+        with pytest.raises((TypeError, ValueError), match="`drain`"):
+            await asyncio.wait_for(client.run(drain=drain), 10)
+
+
+@pytest.mark.long
+def test_process_ends_after_the_jobs_of_all_clients_and_runs_no_further_code(started):
+    text = """
+        idle, busy = mufakat.connect(NODE), mufakat.connect(NODE)
+        idle.queue(QUEUE + " idle").worker(print)
+
+        @busy.queue(QUEUE).worker
+        async def job(_):
+            os.kill(os.getpid(), signal.SIGTERM)
+            await asyncio.sleep(0.3)
+            sys.stdout = open(1, "w")
+            print("finished")
+
+        async def work(client):
+            try:
+                await client.run()
+            finally:
+                print("returned")
+
+        async def main():
+            await asyncio.gather(work(idle), work(busy))
+
+        asyncio.run(main())
+    """
+    with started(text) as worker:
+        assert worker.wait(30) == -signal.SIGTERM
+    assert worker.output().splitlines()[1:] == ["finished"]
+
+
+@pytest.mark.long
+def test_process_ends_although_a_job_blocks_the_event_loop(started):
+    text = """
+        run.OVERTIME_SECONDS = 0.1
+        mk = mufakat.connect(NODE)
+
+        @mk.queue(QUEUE).worker
+        async def job(_):
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(1_000)
+
+        asyncio.run(mk.run(drain=0))
+    """
+    with started(text) as worker:
+        assert worker.wait(30) == -signal.SIGTERM
+
+
+@pytest.mark.long
+def test_forked_child_of_a_job_can_be_terminated(started):
+    text = """
+        mk = mufakat.sync.connect(NODE)
+
+        @mk.queue(QUEUE).worker
+        def job(_):
+            children = [multiprocessing.get_context("fork").Process(target=time.sleep, args=(1_000,)) for _ in "abc"]
+            for child in children:
+                child.start()
+                child.terminate()
+                child.join()
+            print("children", {child.exitcode for child in children}, signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+
+        mk.run()
+    """
+    with started(text) as worker:
+        wait_until(lambda: "children {-15} set()" in worker.output())
+
+
+@pytest.mark.long
+def test_process_1_exits_with_code_143(started):
+    """The kernel ignores the default action of SIGTERM for the main process of a container."""
+    if not shutil.which("unshare") or subprocess.run([*AS_PROCESS_1, "true"], capture_output=True).returncode:
+        pytest.skip("this user cannot create a PID namespace")
+    text = """
+        mk = mufakat.sync.connect(NODE)
+
+        @mk.queue(QUEUE).worker
+        def job(_):
+            os.kill(os.getpid(), signal.SIGTERM)
+            print(f"finished as {os.getpid()}")
+
+        mk.run()
+    """
+    with started(text, before=(shutil.which("unshare"), *AS_PROCESS_1[1:])) as worker:
+        assert worker.wait(30) == 143
+    assert "finished as 1" in worker.output()
