@@ -13,10 +13,10 @@ import mufakat.sync
 WITHOUT_ASYNCIO = {"Client": {"begin", "name"}}
 #: Only in the asyncio API: members that the library's modules use internally.
 WITH_ASYNCIO = {
-    "Client": {"calls", "finish_requests", "new_calls", "see_through"},
+    "Client": {"calls", "new_calls", "see_through", "wait_requests"},
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
-    "Message": {"abandon", "end_by", "fail", "on_entered", "on_lost", "renew", "renew_through"},
+    "Message": {"end_by", "end_through", "fail", "on_entered", "on_lost", "renew", "renew_through"},
 }
 
 SHARED = ("Client", "Lock", "Held", "Queue", "Message", "DeadLetters", "Cache")

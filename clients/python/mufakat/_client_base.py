@@ -218,13 +218,14 @@ class ClientBase:
         calls = self.calls
         for each in tuple(self.holders):
             each.on_closed()
-        await self.finish_requests(CLOSE_SECONDS)
+        await self.wait_requests(CLOSE_SECONDS)
+        self.background.cancel()
         await self.cache_breaker.close()
         await self.lock_breaker.close()
         await calls.nodes.close()
 
-    async def finish_requests(self, seconds: float) -> None:
-        """Waits up to `seconds` for the background requests, then cancels them.
+    async def wait_requests(self, seconds: float) -> None:
+        """Waits up to `seconds` for the background requests.
 
         A cancelled request may still deliver a message or grant a lock. A background request undoes that, so the
         responses of the cancelled requests must arrive first.
@@ -232,7 +233,7 @@ class ClientBase:
         loop = asyncio.get_running_loop()
         until_s = loop.time() + seconds
         await self.calls.nodes.wait_cancelled(min(seconds, CANCELLED_SECONDS))
-        await self.background.finish(max(until_s - loop.time(), 0.0))
+        await self.background.wait(max(until_s - loop.time(), 0.0))
 
     async def see_through(self, work: Coroutine[Any, Any, object], seconds: float) -> None:
         """Runs `work` in the background and waits up to `seconds` for it. Cancelling the caller does not stop it."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from itertools import pairwise
+from traceback import walk_tb
 from typing import Any, TypeVar
 
 from .errors import MufakatError
@@ -26,10 +28,12 @@ class Background:
         task.add_done_callback(self._on_done)
         return task
 
-    async def finish(self, seconds: float) -> None:
-        """Waits up to `seconds` for all tasks, then cancels the remaining tasks."""
+    async def wait(self, seconds: float) -> None:
+        """Waits up to `seconds` for the current tasks."""
         if self._tasks:
             await asyncio.wait(tuple(self._tasks), timeout=seconds)
+
+    def cancel(self) -> None:
         for task in tuple(self._tasks):
             task.cancel()
 
@@ -92,9 +96,21 @@ class Body:
 def is_failure(error: BaseException) -> bool:
     """Returns True if a handler that ends with this error has failed. Other errors mean that the program stops."""
     if isinstance(error, SystemExit):
-        return error.code not in (0, None)
+        return error.code not in (0, None) and not _is_from_signal_handler(error)
     if isinstance(error, asyncio.CancelledError):
         # The handler has failed if only something that it awaited was cancelled.
         task = asyncio.current_task()
         return task is None or not task.cancelling()
     return isinstance(error, Exception)
+
+
+def _is_from_signal_handler(error: BaseException) -> bool:
+    """Returns True if a signal handler has raised the error, as `lambda *_: sys.exit(143)` does.
+
+    Python calls a signal handler in the middle of other code, and passes it the frame of that code.
+    """
+    for (interrupted, _), (frame, _) in pairwise(walk_tb(error.__traceback__)):
+        for value in frame.f_locals.values():
+            if value is interrupted or (type(value) is tuple and value and value[-1] is interrupted):
+                return True
+    return False

@@ -122,7 +122,9 @@ class Channel(RoutingChannel):
         # A forked child must not requeue the messages of its parent.
         if self._transport.is_own:
             super().close()
-            wait(tuple(self._ending), END_SECONDS)
+            # The process may exit next. A channel that has never received needs no prefetcher.
+            late = [self._prefetcher.requeue_late()] if "_prefetcher" in vars(self) else []
+            wait((*self._ending, *late), END_SECONDS)
 
     # Messages
 

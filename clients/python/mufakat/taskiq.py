@@ -23,7 +23,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Sequence
 from contextvars import ContextVar
 from typing import Any, TypeVar
-from weakref import WeakSet
 
 from taskiq import (
     AckableMessage,
@@ -90,8 +89,7 @@ class MufakatBroker(AsyncBroker):
         self._queue = self._client.queue(queue_name, visibility=visibility)
         self._visibility = visibility
         self._prefetch = prefetch
-        #: Each item exists while its `listen` runs, or while taskiq has one of its messages.
-        self._deliveries: WeakSet[Deliveries] = WeakSet()
+        self._deliveries = Deliveries(self._client)
 
     async def kick(self, message: BrokerMessage) -> None:
         """Sends a task. A task of a `MufakatScheduler` is skipped if another scheduler has sent it."""
@@ -114,10 +112,9 @@ class MufakatBroker(AsyncBroker):
             MufakatError: access to the queue was denied.
         """
         consumer = Consumer(self._client, self._queue.name, self._visibility, 0)
-        self._deliveries.add(deliveries := Deliveries(self._client))
         waiting: list[Message[Any]] = []
         try:
-            with LoopWatch(self._client) as watch:
+            with LoopWatch(self._client, {self._queue.name: self._visibility}) as watch:
                 while True:
                     try:
                         waiting += await consumer.take_to_run(self._prefetch, WAIT_SECONDS)
@@ -128,9 +125,8 @@ class MufakatBroker(AsyncBroker):
                         await watch.before_start(waiting[0])
                         message = waiting.pop(0)
                         if not message.lost and (data := self._data_of(message)) is not None:
-                            yield AckableMessage(data=data, ack=deliveries.ack_function(message))
+                            yield self._deliveries.ackable(message, data)
         finally:
-            deliveries.is_listening = False
             await give_back(*waiting)
 
     def _data_of(self, message: Message[Any]) -> bytes | None:
@@ -160,8 +156,7 @@ class MufakatBroker(AsyncBroker):
         try:
             await super().shutdown()
         finally:
-            for deliveries in tuple(self._deliveries):
-                await deliveries.give_back()
+            await self._deliveries.give_back()
             await self._client.close()
 
 

@@ -1,16 +1,19 @@
 """Tests the taskiq broker and real taskiq workers. A task is not lost if its worker fails."""
 
 import asyncio
+import json
 import signal
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from taskiq import TaskiqMiddleware
 from taskiq.kicker import AsyncKicker
+from taskiq.receiver import Receiver
 
 from mufakat import _adapters, connect
-from mufakat._taskiq import deliveries
 from mufakat.errors import Refused
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
 from tests.helpers import eventually
@@ -156,20 +159,32 @@ async def test_worker_retries_temporary_errors_and_raises_permanent_errors(monke
         await broker.shutdown()
 
 
-@pytest.mark.parametrize("is_listening", [True, False])
-async def test_task_that_taskiq_drops_is_requeued(is_listening, monkeypatch):
-    """taskiq drops a task if a middleware raises an error. A stopping worker drops its unstarted tasks."""
-    monkeypatch.setattr(deliveries, "DROPPED_SECONDS", 0)
+async def test_task_whose_middleware_raises_is_a_failed_attempt():
+    """Regression: taskiq dropped the message, and the worker kept it until a garbage collection."""
+
+    class Failing(TaskiqMiddleware):
+        def pre_execute(self, message):
+            raise OSError("no tracer")
+
+    task = json.dumps({"task_id": "1", "task_name": "some", "labels": {}, "args": [], "kwargs": {}})
+    async with scripted(queue_deq=given(task)) as (_, node):
+        broker = MufakatBroker(node.address).with_middlewares(Failing())
+        broker.register_task(lambda: None, "some")
+        async with aclosing(broker.listen()) as listening:
+            await asyncio.wait({asyncio.create_task(Receiver(broker).callback(await anext(listening)))})
+
+            nack = (await node.wait_asked("queue.nack")).body
+        await broker.shutdown()
+
+    assert nack["reason"] == "OSError: no tracer" and nack["delay"] > 0
+
+
+async def test_task_that_a_stopping_worker_drops_is_requeued_without_an_attempt():
     async with scripted(queue_deq=given("a task")) as (_, node):
         broker = MufakatBroker(node.address)
-        listening = broker.listen()
-        task = await anext(listening)
-        if not is_listening:
-            await listening.aclose()
+        async with aclosing(broker.listen()) as listening:
+            await anext(listening)
 
-        del task
-
-        nack = (await node.wait_asked("queue.nack")).body
-        assert ("reason" in nack, "unseen" in nack) == (is_listening, not is_listening)
-        await listening.aclose()
         await broker.shutdown()
+
+        assert node.values_of("queue.nack", "unseen") == [True]

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.cluster.tools import wait_until
 from tests.library.adapters import Process
 
+#: A kind such as `celery threads` names another pool than the default.
 #: The library has two kinds: `async def` jobs with `mufakat`, and threads with `mufakat.sync`.
 LIBRARY = ("async", "sync")
 FRAMEWORKS = ("celery", "taskiq")
@@ -36,6 +37,8 @@ UNDECODABLE = {
         celery_message("[1]", task="job", id="1"),
         celery_message("[[], {}, {}]", task="job"),
         celery_message("[[], {}, {}]", task=["job"], id="1"),
+        celery_message("[[], {}, {}]", task="job", id="1", stamped_headers=5),
+        celery_message("[[], {}, {}]", task="job", id="1", timelimit=["a", "b"]),
         celery_message('{"other": "program"}'),
     ],
 }
@@ -45,7 +48,8 @@ class Workers:
     """The workers of one kind for one queue."""
 
     def __init__(self, kind, node, client, folder):
-        self.kind, self.folder, self._node, self._client = kind, folder, node, client
+        self.kind, _, self._pool = kind.partition(" ")
+        self.folder, self._node, self._client = folder, node, client
         self.queue = client.queue(f"{folder.parent.name}-{folder.name}")
         shutil.copy(Path(__file__).with_name("program.py"), folder)
         (folder / "events").touch()
@@ -60,7 +64,7 @@ class Workers:
             ),
             "celery": (
                 "celery", "-A", "program", "worker", f"--concurrency={concurrency}", "--without-mingle",
-                "--without-gossip", f"--hostname={os.urandom(4).hex()}@test",
+                "--without-gossip", f"--hostname={os.urandom(4).hex()}@test", f"--pool={self._pool or 'prefork'}",
             ),
             "taskiq": ("taskiq", "worker", "program:broker", "--workers=1", f"--wait-tasks-timeout={drain}"),
         }.get(self.kind, ("python", "program.py"))  # fmt: skip

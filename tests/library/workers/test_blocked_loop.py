@@ -29,7 +29,7 @@ def observed(node, key):
 
 
 async def test_messages_are_extended_while_jobs_block_one_after_another(other, key, observed, monkeypatch, caplog):
-    """Each job blocks until the thread has extended all messages once more."""
+    """Each job blocks until the thread has extended all messages once more. The second is still in the socket."""
     client, queue = observed
     extend, extensions, timeouts = loop_watch.LoopWatch._extend, [], []
 
@@ -38,19 +38,23 @@ async def test_messages_are_extended_while_jobs_block_one_after_another(other, k
 
     monkeypatch.setattr(loop_watch.LoopWatch, "_extend", counted)
     monkeypatch.setattr(loop_watch, "EXTENDED_SHARE", 0)
-    monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 0.3)
+    monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 600)
 
     @other.queue(key, visibility=600).worker
     async def download(number):
+        if number == 1:
+            queue.send(2)
+            wait_blocking(lambda: queue.stats()["in_flight"] == 2)
+            monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 0.3)
         wait_blocking(lambda: len(extensions) >= number)
         messages = client.ask("queue.peek", {"queue": key, "state": "in_flight"}, changes=False)["messages"]
         timeouts.append(messages[-1]["running_s"] + messages[-1]["due_in_s"])
 
-    queue.send_many([1, 2])
+    queue.send(1)
     async with concurrently(other.run()):
         await eventually(lambda: queue.stats()["acknowledged_total"] == 2)
 
-    assert 600.2 < timeouts[0] < timeouts[1]
+    assert 600 < timeouts[0] < timeouts[1]
     (warning,) = [each for each in caplog.messages if "blocks the event loop" in each]
     assert warning.startswith("download blocks the event loop at ") and "asyncio.to_thread" in warning
 

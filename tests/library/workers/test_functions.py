@@ -1,11 +1,11 @@
 """Tests async and threaded worker functions, including their failures and shutdown."""
 
 import asyncio
+import signal
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from signal import SIGINT
 from threading import Barrier, Event
 from typing import Any
 
@@ -147,7 +147,7 @@ async def interrupted(kind: str, address: str, queue: str) -> AsyncIterator[Proc
     try:
         async with asyncio.timeout(WITHIN_SECONDS):
             assert b"began\n" == await process.stdout.readline()
-            process.send_signal(SIGINT)
+            process.send_signal(signal.SIGINT)
             assert b"work is stopping" in await process.stderr.readline()
             yield process
     finally:
@@ -168,7 +168,7 @@ async def test_first_interrupt_waits_for_threads_and_the_second_exits(kind, node
 
     await queue.send(2)
     async with interrupted(kind, node, key) as process:
-        process.send_signal(SIGINT)
+        process.send_signal(signal.SIGINT)
         assert b"interrupted\n" == await process.stdout.read()
         assert 0 == await process.wait()
     message = await queue.take(wait=10)
@@ -245,6 +245,20 @@ async def test_sys_exit_in_a_with_block_is_a_failure_unless_its_code_is_0(code, 
 
         nack = (await node.wait_asked("queue.nack")).body
         assert (nack.get("reason"), nack["delay"] > 0) == (reason, reason is not None)
+
+
+@pytest.mark.parametrize("on_signal", [lambda *_: sys.exit(143), lambda number, frame: sys.exit(1)])
+async def test_sys_exit_in_a_signal_handler_of_the_program_is_no_failure(on_signal):
+    async with scripted(queue_deq=given()) as (client, node):
+        before = signal.signal(signal.SIGTERM, on_signal)
+        try:
+            with pytest.raises(SystemExit):
+                async with await client.queue("q", retry=mufakat.Backoff(max_attempts=1)).take():
+                    signal.raise_signal(signal.SIGTERM)
+        finally:
+            signal.signal(signal.SIGTERM, before)
+
+        assert node.values_of("queue.nack", "delay") == [0]
 
 
 async def test_sys_exit_in_the_last_attempt_makes_a_dead_letter_and_leaves_run():

@@ -62,7 +62,7 @@ def test_unknown_task_waits_for_a_newer_worker(workers):
     assert workers.events()["end new"] == 1
 
 
-@kinds(*KINDS, at_night=["sync", *FRAMEWORKS])
+@kinds(*KINDS, "celery threads", at_night=["sync", *FRAMEWORKS, "celery threads"])
 def test_job_that_calls_sys_exit_fails_alone(workers):
     """taskiq catches `SystemExit`, and stores it as the result of the task like any other error."""
     workers.queue.configure(max_deliveries=1)

@@ -18,7 +18,6 @@ from tests.library.scripted import concurrently, scripted
 PROGRAM = """
 import asyncio, multiprocessing, os, signal, sys, time
 import mufakat, mufakat.sync
-from mufakat._working import run
 
 NODE, QUEUE = sys.argv[1:]
 """
@@ -27,12 +26,12 @@ AS_PROCESS_1 = ("unshare", "--pid", "--fork")
 
 @pytest.fixture
 def started(node, key, tmp_path):
-    """Returns a function that sends a message and starts a program."""
+    """Returns a function that sends messages and starts a program."""
 
-    def start(text, *, before=()):
+    def start(text, *, before=(), messages=1):
         (tmp_path / "worker.py").write_text(PROGRAM + textwrap.dedent(text))
         with mufakat.sync.connect(node) as client:
-            client.queue(key).send(1)
+            client.queue(key).send_many(range(1, messages + 1))
         return Process(tmp_path, *before, sys.executable, "-u", "worker.py", node, key)
 
     return start
@@ -97,20 +96,48 @@ def test_process_ends_after_the_jobs_of_all_clients_and_runs_no_further_code(sta
 
 
 @pytest.mark.long
-def test_process_ends_although_a_job_blocks_the_event_loop(started):
+def test_messages_are_settled_although_a_job_blocks_the_event_loop(started, node, key):
+    """Both jobs wake up in the same iteration of the loop, so the loop never sends the ack of the first."""
     text = """
-        run.OVERTIME_SECONDS = 0.1
-        mk = mufakat.connect(NODE)
+        mk, both = mufakat.connect(NODE), asyncio.Event()
 
         @mk.queue(QUEUE).worker
-        async def job(_):
-            os.kill(os.getpid(), signal.SIGTERM)
-            time.sleep(1_000)
+        async def job(number):
+            if number == 2:
+                asyncio.get_running_loop().call_soon(both.set)
+            await both.wait()
+            if number == 2:
+                os.kill(os.getpid(), signal.SIGTERM)
+                time.sleep(1_000)
 
         asyncio.run(mk.run(drain=0))
     """
-    with started(text) as worker:
+    with mufakat.sync.connect(node) as client, started(text, messages=2) as worker:
         assert worker.wait(30) == -signal.SIGTERM
+
+        message = client.queue(key).take(wait=20)
+        assert (message.payload, message.delivery, client.queue(key).stats()["acknowledged_total"]) == (2, 1, 1)
+
+
+@pytest.mark.long
+def test_job_that_turns_its_cancellation_into_an_error_uses_no_attempt(started, node, key):
+    text = """
+        mk = mufakat.connect(NODE)
+
+        @mk.queue(QUEUE).worker(retry=mufakat.Backoff(max_attempts=1))
+        async def job(_):
+            try:
+                os.kill(os.getpid(), signal.SIGTERM)
+                await asyncio.sleep(1_000)
+            except BaseException as error:
+                raise RuntimeError("wrapped") from error
+
+        asyncio.run(mk.run(drain=0))
+    """
+    with mufakat.sync.connect(node) as client, started(text) as worker:
+        assert worker.wait(30) == -signal.SIGTERM
+
+        assert client.queue(key).take(wait=20).delivery == 1
 
 
 @pytest.mark.long

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Protocol, runtime_checkable
 from weakref import ref
 
+import msgspec
 from celery import bootsteps, signals
 
 from .._adapters import retry_unknown, undecodable
@@ -74,12 +75,22 @@ def _call_both(first: Callable[..., None], second: Callable[..., Any], *argument
     return second(*arguments)
 
 
+class _LateHeaders(msgspec.Struct):
+    """The headers that Celery reads only in its pool. An error there would stall or crash the worker."""
+
+    timelimit: list[float | None] | None = None
+    stamped_headers: list[str] | None = None
+    stamps: dict[str, Any] | None = None
+
+
 def _receive(handle: Callable[[Any], Any], message: Any) -> Any:
-    try:
+    if not isinstance(message.channel, OurChannel):
         return handle(message)
-    except MALFORMED as error:
-        if not isinstance(message.channel, OurChannel):
-            raise
+    try:
+        if len(msgspec.convert(message.headers, _LateHeaders).timelimit or (None, None)) != 2:
+            raise ValueError("`timelimit` must have a hard and a soft limit")
+        return handle(message)
+    except (*MALFORMED, msgspec.ValidationError) as error:
         logger.exception("Celery cannot read the message %s", message.delivery_tag)
         _reject(message, undecodable(error))
         if not message.acknowledged:
@@ -88,20 +99,31 @@ def _receive(handle: Callable[[Any], Any], message: Any) -> Any:
         return None
 
 
-def _on_failure(request_ref: ref[Any], failure: Any, *arguments: Any, **options: Any) -> Any:
+def _on_failure(request: Any, failure: Any, *arguments: Any, **options: Any) -> Any:
     """Records the error of a task, because Celery passes no reason when it rejects the message."""
-    request = request_ref()
-    assert request is not None, "the pool refers to a request until it has ended"
-    if isinstance(request.message.channel, OurChannel):
-        # billiard wraps an exception from a pool process.
-        error = getattr(failure.exception, "exc", None) or failure.exception
-        request.message.channel.note_failure(request.message.delivery_tag, reason_of(error))
+    # billiard wraps an exception from a pool process.
+    error = getattr(failure.exception, "exc", None) or failure.exception
+    request.message.channel.note_failure(request.message.delivery_tag, reason_of(error))
     return type(request).on_failure(request, failure, *arguments, **options)
 
 
+def _on_success(request: Any, result: Any, **options: Any) -> Any:
+    """The pools `threads` and `solo` pass a `sys.exit` here, where Celery would never settle the message."""
+    if hasattr(result, "exception"):
+        return _on_failure(request, result)
+    return type(request).on_success(request, result, **options)
+
+
 def _on_task_received(request: Any, **_: Any) -> None:
-    # A strong reference would form a cycle, which keeps each payload in memory until a garbage collection.
-    request.on_failure = partial(_on_failure, ref(request))
+    if isinstance(request.message.channel, OurChannel):
+        # A strong reference would form a cycle, which keeps each payload in memory until a garbage collection. The
+        # pool refers to the request through its other callbacks.
+        request.on_failure = partial(_call_with, _on_failure, ref(request))
+        request.on_success = partial(_call_with, _on_success, ref(request))
+
+
+def _call_with(function: Callable[..., Any], request: ref[Any], *arguments: Any, **options: Any) -> Any:
+    return function(request(), *arguments, **options)
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:

@@ -26,7 +26,7 @@ from .. import sync
 from .._adapters import decoded, pause_after
 from .._arguments import seconds
 from ..errors import MufakatError
-from ..messages import Consumer
+from ..messages import END_SECONDS, Consumer
 from .envelope import checked_envelope
 
 #: Duration of one long poll.
@@ -88,6 +88,8 @@ class Prefetcher:
         #: Ensures that no message is buffered for a queue that is being removed from the wait list.
         self._lock = Lock()
         self._consumers: dict[str, Consumer] = {}
+        #: The tasks of the polls, including cancelled polls. Only the client's thread uses this set.
+        self._polling: set[asyncio.Task[Any]] = set()
 
     def add(self, queue: str) -> None:
         self._wait_list.setdefault(queue, False)
@@ -102,6 +104,16 @@ class Prefetcher:
         if queue in self._polls:
             self._polls.pop(queue).answer.cancel()
         return left
+
+    def requeue_late(self) -> Future[None]:
+        """Returns a future that ends once the messages that crossed the cancellation of a poll are requeued."""
+
+        async def wait(client: mufakat.Client) -> None:
+            if self._polling:
+                await asyncio.wait(self._polling, timeout=END_SECONDS)
+            await client.wait_requests(END_SECONDS)
+
+        return self._site.begin(wait)
 
     def next(self) -> mufakat.Message[Any] | None:
         return self._buffer.popleft() if self._buffer else None
@@ -155,6 +167,10 @@ class Prefetcher:
 
     async def _take(self, queue: str, count: int, wait: float, client: mufakat.Client) -> bool:
         """Fetches messages into the buffer. Returns True if the queue was empty."""
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine always runs in a task"
+        self._polling.add(task)
+        task.add_done_callback(self._polling.discard)
         try:
             received = await self._consumer(queue, client).take_to_run(count, wait)
         except MufakatError as error:
@@ -166,7 +182,8 @@ class Prefetcher:
             if is_wanted:
                 self._buffer.extend(taken)
         if not is_wanted:
-            await asyncio.gather(*(message.give_back() for message in taken))
+            for message in taken:
+                client.background.start(message.give_back(), f"mufakat requeues {message!r}")
         return not received
 
     def _consumer(self, queue: str, client: mufakat.Client) -> Consumer:

@@ -110,6 +110,8 @@ class Message(Generic[Payload]):
         self.retry_delay: float = 0.0
         #: True if the worker itself stops the handler. The delivery then does not count as an attempt.
         self.is_interrupted: bool = False
+        #: True once the handler has succeeded. The ack may still wait for the event loop.
+        self._has_succeeded = False
         #: The latest request to settle the message.
         self._settling: Settling | None = None
         self._body: Body | None = None
@@ -153,10 +155,6 @@ class Message(Generic[Payload]):
         """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
         return await self._end("queue.nack", {"unseen": True})
 
-    async def abandon(self, delay: float) -> bool:
-        """Like `give_back`, for a handler that keeps running until this process ends within `delay` seconds."""
-        return await self._end("queue.nack", {"unseen": True, "delay": delay})
-
     async def reject(self, *, reason: str | None = None) -> bool:
         """Moves the message to the dead letters. `reason` is stored with it."""
         return await self._end("queue.reject", _reason_field(reason))
@@ -187,11 +185,12 @@ class Message(Generic[Payload]):
         if error is None:
             # A plain ack would lose the follow-up messages that the handler could not send.
             obstacle = self._settling and self._settling.obstacle
+            self._has_succeeded = not obstacle
             end = self.fail(obstacle) if obstacle else self.ack()
-        elif is_failure(error):
-            end = self.fail(reason_of(error))
         elif self.is_interrupted:
             end = self.give_back()
+        elif is_failure(error):
+            end = self.fail(reason_of(error))
         else:
             # A shutdown is not a failure, so other consumers may get the message without a delay.
             end = self.nack()
@@ -285,6 +284,15 @@ class Message(Generic[Payload]):
         body = {"msg_id": self.id, "receipt": self._receipt, "visibility": self._consumer.visibility}
         answer = await calls.ask("queue.extend", body, changes=False)
         self.visibility = answer.get("expires_in_s", self.visibility)
+
+    async def end_through(self, calls: Calls, delay: float) -> None:
+        """Settles the message from another thread, because the process is about to end. An unfinished message is
+        requeued after `delay`, and uses up no attempt. Has no effect if the cluster has an earlier settlement."""
+        body = {"msg_id": self.id, "receipt": self._receipt}
+        if self._has_succeeded:
+            await calls.ask("queue.ack", body)
+        else:
+            await calls.ask("queue.nack", {**body, "unseen": True, "delay": delay})
 
     async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         body = {"msg_id": self.id, "receipt": self._receipt, **fields}

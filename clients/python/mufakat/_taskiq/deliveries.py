@@ -1,63 +1,82 @@
 """The messages that a broker has passed to taskiq.
 
 taskiq can only acknowledge a message. If a middleware raises an error, or if the worker stops before it starts a
-task, taskiq drops the message without telling the broker. So this module settles a message when its ack function is
-garbage-collected.
+task, taskiq drops the message without telling the broker. So this module observes the asyncio task that reads the
+message's `data`, which is the first step of its processing.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+import logging
+from collections.abc import Callable
 from typing import Any
-from weakref import finalize
+from weakref import WeakSet
+
+from taskiq import AckableMessage
 
 from .._adapters import acknowledge
 from .._client_base import ClientBase
-from ..messages import Message
+from ..messages import Message, reason_of
 
-#: A dropped message is settled after this time. A stopping worker may drop a message just before it stops listening.
-DROPPED_SECONDS = 0.1
-DROPPED_REASON = "taskiq dropped the task without acknowledging it; see the log of the worker"
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class _Observed(AckableMessage):
+    on_read: Callable[[], None]
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "data":
+            self.on_read()
+        return super().__getattribute__(name)
 
 
 class Deliveries:
-    """The unsettled messages of one call of `listen`."""
-
     def __init__(self, client: ClientBase) -> None:
         self._client = client
-        self._loop = asyncio.get_running_loop()
-        self._unsettled: dict[Message[Any], None] = {}
-        self.is_listening = True
+        self._unread: set[Message[Any]] = set()
+        #: A task with a manual ack may forget its message. The message is then redelivered after its timeout.
+        self._read: WeakSet[Message[Any]] = WeakSet()
 
-    def ack_function(self, message: Message[Any]) -> Callable[[], Awaitable[None]]:
+    def ackable(self, message: Message[Any], data: bytes) -> AckableMessage:
+        reader: asyncio.Task[Any] | None = None
+
+        def on_read() -> None:
+            nonlocal reader
+            if message in self._unread:
+                self._unread.remove(message)
+                self._read.add(message)
+                if (reader := _current_task()) is not None:
+                    reader.add_done_callback(on_reader_done)
+
+        def on_reader_done(task: asyncio.Task[Any]) -> None:
+            if not task.cancelled() and (error := task.exception()) is not None:
+                logger.error("taskiq failed on %r", message, exc_info=error)
+                self._client.background.start(message.fail(reason_of(error)), f"mufakat requeues {message!r}")
+
         async def ack() -> None:
-            self._unsettled.pop(message, None)
+            self._unread.discard(message)
+            if reader is not None:
+                reader.remove_done_callback(on_reader_done)
             await acknowledge(message)
 
-        self._unsettled[message] = None
-        finalize(ack, self._on_collected, message).atexit = False
-        return ack
+        self._unread.add(message)
+        return _Observed(data=data, ack=ack, on_read=on_read)
 
     async def give_back(self) -> None:
         """Requeues all unsettled messages."""
-        messages, self._unsettled = self._unsettled, {}
-        await give_back(*messages)
-
-    def _on_collected(self, message: Message[Any]) -> None:
-        # The garbage collector may run in any thread. RuntimeError means that the event loop is closed.
-        if message in self._unsettled:
-            with suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._loop.call_later, DROPPED_SECONDS, self._on_dropped, message)
-
-    def _on_dropped(self, message: Message[Any]) -> None:
-        if message in self._unsettled:
-            del self._unsettled[message]
-            end = message.fail(DROPPED_REASON) if self.is_listening else message.give_back()
-            self._client.background.start(end, f"mufakat requeues {message!r}")
+        messages, self._unread = (*self._unread, *self._read), set()
+        await give_back(*(message for message in messages if not message.has_ended))
 
 
 async def give_back(*messages: Message[Any]) -> None:
     # Ignore errors: a message that cannot be requeued now is redelivered after its visibility timeout.
     await asyncio.gather(*(message.give_back() for message in messages), return_exceptions=True)
+
+
+def _current_task() -> asyncio.Task[Any] | None:
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        # The caller is another thread.
+        return None

@@ -26,17 +26,13 @@ class Jobs:
         """Returns the number of jobs that have not settled their message."""
         return sum(not message.has_ended for message in self.running.values())
 
-    async def wait(self, seconds: float) -> None:
-        """Waits until all jobs have ended, but at most `seconds`."""
-        if self.running:
-            await asyncio.wait(self.running, timeout=max(seconds, 0.0))
-
     async def drain(self, seconds: float) -> int:
         """Lets the jobs finish for up to `seconds`, then cancels the rest and returns their number.
 
         The message of a cancelled job is requeued, and its delivery does not count as an attempt.
         """
-        await self.wait(seconds)
+        if self.running:
+            await asyncio.wait(self.running, timeout=max(seconds, 0.0))
         unfinished = self.unfinished()
         for task, message in self.running.items():
             message.is_interrupted = True

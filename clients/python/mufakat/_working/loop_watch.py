@@ -12,8 +12,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from inspect import CO_COROUTINE
+from itertools import islice
 from math import inf
 from threading import Event, Thread, get_ident
 from time import monotonic, sleep
@@ -22,6 +25,7 @@ from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from .._client_base import ClientBase
+from .._connection.calls import Calls
 from ..errors import MufakatError
 from ..messages import EXTENDED_MAX, Message
 
@@ -33,6 +37,8 @@ BLOCKED_SHARE, BLOCKED_SECONDS_MAX = 1 / 12, 1.0
 EXTENDED_SHARE = 1 / 6
 #: The assumed visibility timeout of a message that follows its queue, until its first extension reports the real one.
 UNKNOWN_VISIBILITY_SECONDS = 1.0
+#: Number of messages in a page of `queue.peek`, which is the most that a node allows.
+PEEKED_MAX = 100
 #: For this time after the loop was blocked, jobs start one at a time; see `LoopWatch.before_start`.
 CAUTIOUS_SECONDS = 2.0
 #: The warning names no functions of these packages.
@@ -42,10 +48,15 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class LoopWatch:
-    """Watches the running loop during a `with` block, and afterwards until its messages are settled."""
+    """Watches the running loop during a `with` block, and afterwards until its messages are settled.
 
-    def __init__(self, client: ClientBase) -> None:
+    Args:
+        queues: the visibility timeout of each consumed queue, or None if the queue's setting applies.
+    """
+
+    def __init__(self, client: ClientBase, queues: Mapping[str, float | None]) -> None:
         self._client = client
+        self._queues = queues
         self._loop = asyncio.get_running_loop()
         self._loop_thread = get_ident()
         self._messages: WeakValueDictionary[int, Message[Any]] = WeakValueDictionary()
@@ -83,7 +94,26 @@ class LoopWatch:
                 with suppress(MufakatError):
                     await message.renew()
 
-    # These methods run in the thread.
+    # These methods run outside the thread of the loop.
+
+    def settle_all(self, seconds: float) -> None:
+        """Settles the messages without the loop, because the process ends within `seconds`. An unfinished message
+        is requeued with that delay, so that its next job starts after this one has ended."""
+        if messages := self._kept():
+            self._send(lambda calls: _in_batches(each.end_through(calls, seconds) for each in messages), seconds)
+
+    def _send(self, requests: Callable[[Calls], Awaitable[None]], seconds: float | None = None) -> None:
+        async def send() -> None:
+            calls = self._client.new_calls()
+            try:
+                # The loop reports an unavailable cluster when it runs again.
+                with suppress(TimeoutError, MufakatError):
+                    await asyncio.wait_for(requests(calls), seconds)
+            finally:
+                await calls.nodes.close()
+
+        with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+            runner.run(send())
 
     def _kept(self) -> list[Message[Any]]:
         # `valuerefs` copies atomically. An iteration would fail if the loop added a message.
@@ -110,26 +140,36 @@ class LoopWatch:
         while not answered.wait(CHECK_SECONDS) and not self._loop.is_closed() and (messages := self._kept()):
             task, now_s = asyncio.current_task(self._loop), monotonic()
             visibility = min(each.visibility or UNKNOWN_VISIBILITY_SECONDS for each in messages)
+            visibility = min(visibility, *(each or inf for each in self._queues.values()))
             if now_s - asked_s >= min(visibility * BLOCKED_SHARE, BLOCKED_SECONDS_MAX):
                 self._blocked_s = now_s
                 if task is not None and task is seen and any(each.is_held for each in messages):
                     self._warn()
                 if task is not extended_in and now_s - self._extended_s >= visibility * EXTENDED_SHARE:
                     self._extended_s, extended_in = now_s, task
-                    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-                        runner.run(self._extend(messages))
+                    may_have_unread = now_s - asked_s >= visibility * EXTENDED_SHARE
+                    self._send(partial(self._extend, messages, may_have_unread))
                     self._blocked_s = monotonic()
             seen = task
 
-    async def _extend(self, messages: list[Message[Any]]) -> None:
-        calls = self._client.new_calls()
-        try:
-            for first in range(0, len(messages), EXTENDED_MAX):
-                batch = (each.renew_through(calls) for each in messages[first : first + EXTENDED_MAX])
-                # Ignore errors. The loop reports an unavailable cluster when it runs again.
-                await asyncio.gather(*batch, return_exceptions=True)
-        finally:
-            await calls.nodes.close()
+    async def _extend(self, messages: list[Message[Any]], may_have_unread: bool, calls: Calls) -> None:
+        await _in_batches(each.renew_through(calls) for each in messages)
+        if may_have_unread:
+            for queue in self._queues:
+                await self._extend_unread(queue, {each.id for each in messages}, calls)
+
+    async def _extend_unread(self, queue: str, known: set[str], calls: Calls) -> None:
+        """Extends the messages that a node has delivered into the socket of the blocked loop. Otherwise the node
+        would deliver them again after each timeout, until they have no attempt left."""
+        page: dict[str, Any] = {"queue": queue, "state": "in_flight", "limit": PEEKED_MAX}
+        while True:
+            answer = await calls.ask("queue.peek", page, changes=False)
+            ours = {each["msg_id"] for each in answer["messages"] if each.get("consumer") == self._client.name}
+            bodies = ({"msg_id": each, "visibility": self._queues[queue]} for each in ours - known)
+            await _in_batches(calls.ask("queue.extend", body, changes=False) for body in bodies)
+            if not answer["next"]:
+                return
+            page["after"] = answer["next"]
 
     def _warn(self) -> None:
         frames = _coroutines_of_program(sys._current_frames().get(self._loop_thread))
@@ -141,6 +181,13 @@ class LoopWatch:
                 "`await asyncio.to_thread(...)`, or write the job without `async`",
                 names, frames[-1].f_code.co_filename, frames[-1].f_lineno,
             )  # fmt: skip
+
+
+async def _in_batches(requests: Iterable[Awaitable[object]]) -> None:
+    """Sends the requests, and ignores their errors."""
+    remaining = iter(requests)
+    while batch := [*islice(remaining, EXTENDED_MAX)]:
+        await asyncio.gather(*batch, return_exceptions=True)
 
 
 def _coroutines_of_program(frame: FrameType | None) -> list[FrameType]:

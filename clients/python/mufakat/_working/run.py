@@ -14,7 +14,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from contextvars import ContextVar
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any
 
 from .._arguments import seconds
@@ -22,7 +22,7 @@ from .._client_base import ClientBase
 from .._tasks import is_failure
 from .._threads import Threads
 from ..errors import MufakatError
-from ..messages import END_SECONDS, Consumer, Message, reason_of
+from ..messages import END_SECONDS, Consumer, Message
 from . import sigterm
 from .handler import Handler
 from .jobs import Jobs
@@ -33,11 +33,8 @@ DRAIN_SECONDS = 8.0
 DRAIN_SECONDS_MAX = 366 * 86_400.0
 #: After the drain time, a cancelled job gets this time for its `finally` blocks.
 CLEANUP_SECONDS = 1.0
-#: The last requests get this time. A job that cannot be stopped is requeued with the same delay, so that its next
-#: delivery starts after this process has ended.
+#: The last requests before the end of the process get this time.
 REQUEUE_SECONDS = 1.0
-#: If the event loop is blocked, the process ends this long after the drain time.
-OVERTIME_SECONDS = 4.0
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -66,11 +63,10 @@ class Run:
                 "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
                 "of this client, and import the module that defines it."
             )
-        self.stop_seconds_max = self._drain_s + OVERTIME_SECONDS
         self._client = client
         self._handlers = tuple(handlers)
         self._loop = asyncio.get_running_loop()
-        self._watch = LoopWatch(client)
+        self._watch = LoopWatch(client, {each.queue: each.visibility for each in handlers})
         self._stopping = asyncio.Event()
         #: The time at which a stop was requested. No job starts afterwards.
         self._stopped_s: float | None = None
@@ -80,6 +76,11 @@ class Run:
     def on_sigterm(self) -> None:
         self._is_terminated = True
         self._stop()
+
+    def enforce_stop(self) -> None:
+        # A thread or a blocking call cannot be cancelled, and a blocked loop sends no ack.
+        sleep(self._drain_s + CLEANUP_SECONDS)
+        self._watch.settle_all(REQUEUE_SECONDS)
 
     def _stop(self) -> None:
         if self._stopped_s is None:
@@ -102,11 +103,11 @@ class Run:
                     for task in receiving:
                         task.cancel()
                     await self._drain(jobs)
-                    if self._is_terminated:
-                        await self._end_process(jobs)
         except ExceptionGroup as errors:
             # `_attempt` catches the errors of the worker function, so this error comes from `_receive`.
             raise errors.exceptions[0] from None
+        if self._is_terminated:
+            await self._end_process()
         assert self._exit is not None, "only `SystemExit` and SIGTERM stop a run"
         raise self._exit
 
@@ -117,13 +118,9 @@ class Run:
         if unfinished := await jobs.drain(self._stopped_s + self._drain_s - monotonic()):
             logger.warning("%d job(s) did not finish within `drain`, which is %g s", unfinished, self._drain_s)
 
-    async def _end_process(self, jobs: Jobs) -> None:
-        await jobs.wait(CLEANUP_SECONDS)
-        for message in jobs.running.values():
-            if not message.has_ended:
-                self._client.background.start(message.abandon(REQUEUE_SECONDS), f"mufakat requeues {message!r}")
-        # Do not close the client. That would release the locks of threads that are still running.
-        await self._client.finish_requests(REQUEUE_SECONDS)
+    async def _end_process(self) -> None:
+        # Do not close the client. That would release the locks of other code, which runs until the process ends.
+        await self._client.wait_requests(REQUEUE_SECONDS)
         sigterm.finished(self)
         # Never return to the program, which has not asked for that. The workers of another client may need more time.
         await asyncio.Event().wait()
@@ -178,6 +175,6 @@ class Run:
                 self._exit = self._exit or error
                 self._stop()
             logger.exception("%s failed on %r%s", handler.name, message, " for the last time" * is_last)
-            await self._client.see_through(message.fail(reason_of(error)), END_SECONDS)
+            await message.end_by(error)
             if message.state_after_nack == "dead":
                 logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)

@@ -12,7 +12,6 @@ import _thread
 import os
 import signal
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from signal import SIG_DFL, SIGTERM
@@ -20,11 +19,11 @@ from typing import NoReturn, Protocol
 
 
 class Listener(Protocol):
-    #: The process ends this long after the signal, even if the listener is not finished.
-    stop_seconds_max: float
-
     def on_sigterm(self) -> None:
         """Starts to stop, and later calls `finished`. Runs in a signal handler, so it must not block."""
+
+    def enforce_stop(self) -> None:
+        """Returns when the process must end, even if the jobs have not stopped. Runs in a thread of its own."""
 
 
 _listeners: set[Listener] = set()
@@ -37,7 +36,7 @@ def listening(listener: Listener) -> Iterator[None]:
     if signal.getsignal(SIGTERM) in (SIG_DFL, _on_signal) and _set_handler(is_default=False):
         _listeners.add(listener)
         if _has_arrived:
-            listener.on_sigterm()
+            _notify(listener)
     try:
         yield
     finally:
@@ -75,15 +74,20 @@ def _on_signal(*_: object) -> None:
     if _has_arrived or not listeners:
         _end_process()
     _has_arrived = True
-    # A job may block the event loop, so a thread keeps the time. `threading` needs a lock that the caller may hold.
-    _thread.start_new_thread(_signal_after, (max(each.stop_seconds_max for each in listeners),))
     for each in listeners:
-        each.on_sigterm()
+        _notify(each)
 
 
-def _signal_after(seconds: float) -> None:
-    time.sleep(seconds)
-    os.kill(os.getpid(), SIGTERM)
+def _notify(listener: Listener) -> None:
+    def enforce() -> None:
+        try:
+            listener.enforce_stop()
+        finally:
+            finished(listener)
+
+    listener.on_sigterm()
+    # `threading` needs a lock that the interrupted code may hold.
+    _thread.start_new_thread(enforce, ())
 
 
 def _end_process() -> NoReturn:
