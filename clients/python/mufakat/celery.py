@@ -46,7 +46,7 @@ from .messages import END_SECONDS, Message
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 # A program may use kombu without Celery.
 if find_spec("celery") is not None:
-    import_module("._celery.bad_messages", __package__)
+    import_module("._celery.worker_step", __package__)
 
 #: Default of `visibility_timeout`: the time after which the tasks of a dead worker are redelivered.
 VISIBILITY_SECONDS = 30.0

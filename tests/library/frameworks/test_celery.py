@@ -175,3 +175,16 @@ def test_sender_of_an_unknown_task_gets_not_registered_at_once(app, nodes, tmp_p
     write_tasks(tmp_path, nodes, 30)
     with worker(tmp_path, "one"), pytest.raises(NotRegistered):
         app.send_task("tasks.mistyped").get(timeout=20)
+
+
+def test_cold_shutdown_ends_a_warm_shutdown(app, nodes, tmp_path):
+    write_tasks(tmp_path, nodes, 30)
+    with worker(tmp_path, "one") as one:
+        app.send_task("tasks.hold", ("a",))
+        wait_begun(tmp_path, "a")
+        one.stop()
+        wait_until(lambda: "Warm shutdown" in one.output())
+
+        one.stop(signal.SIGQUIT)
+
+        one.wait(30)

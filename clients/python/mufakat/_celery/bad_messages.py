@@ -19,7 +19,7 @@ from typing import Any, Protocol, runtime_checkable
 from weakref import ref
 
 import msgspec
-from celery import bootsteps, signals
+from celery import signals
 
 from .._adapters import retry_unknown, undecodable
 from ..messages import Message, reason_of
@@ -34,22 +34,20 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 @runtime_checkable
 class OurChannel(Protocol):
-    """The channel of `mufakat.celery`. The same program may also have workers for other brokers."""
+    """The channel of `mufakat.celery`. A worker can fail over to another kind of broker."""
 
     def settle(self, delivery_tag: str, end: End) -> None: ...
 
     def note_failure(self, delivery_tag: str, reason: str) -> None: ...
 
 
-class KeepBadMessages(bootsteps.Step):
+def keep_bad_messages(consumer: Any) -> None:
     """Wraps the handlers of Celery's consumer."""
-
-    def __init__(self, consumer: Any, **options: Any) -> None:
-        super().__init__(consumer, **options)
-        for name, settle in _BEFORE.items():
-            setattr(consumer, name, partial(_call_both, settle, getattr(consumer, name)))
-        create = consumer.create_task_handler
-        consumer.create_task_handler = lambda *arguments: partial(_receive, create(*arguments))
+    for name, settle in _BEFORE.items():
+        setattr(consumer, name, partial(_call_both, settle, getattr(consumer, name)))
+    create = consumer.create_task_handler
+    consumer.create_task_handler = lambda *arguments: partial(_receive, create(*arguments))
+    signals.task_received.connect(_on_task_received)
 
 
 def _settle(message: Any, end: End) -> None:
@@ -124,11 +122,3 @@ def _on_task_received(request: Any, **_: Any) -> None:
 
 def _call_with(function: Callable[..., Any], request: ref[Any], *arguments: Any, **options: Any) -> Any:
     return function(request(), *arguments, **options)
-
-
-def _on_worker_init(sender: Any, **_: Any) -> None:
-    sender.app.steps["consumer"].add(KeepBadMessages)
-    signals.task_received.connect(_on_task_received)
-
-
-signals.worker_init.connect(_on_worker_init)
