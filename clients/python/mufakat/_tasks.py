@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from inspect import getargvalues
 from itertools import pairwise
 from traceback import walk_tb
 from typing import Any, TypeVar
@@ -110,7 +111,8 @@ def _is_from_signal_handler(error: BaseException) -> bool:
     Python calls a signal handler in the middle of other code, and passes it the frame of that code.
     """
     for (interrupted, _), (frame, _) in pairwise(walk_tb(error.__traceback__)):
-        for value in frame.f_locals.values():
-            if value is interrupted or (type(value) is tuple and value and value[-1] is interrupted):
-                return True
+        names, rest, _, values = getargvalues(frame)
+        more = values.get(rest or "")
+        if any(each is interrupted for each in (*map(values.get, names), *(more if type(more) is tuple else ()))):
+            return True
     return False

@@ -126,6 +126,8 @@ class MufakatBroker(AsyncBroker):
                         message = waiting.pop(0)
                         if not message.lost and (data := self._data_of(message)) is not None:
                             yield self._deliveries.ackable(message, data)
+                        # A reference would keep a forgotten message from timing out.
+                        del message
         finally:
             await give_back(*waiting)
 

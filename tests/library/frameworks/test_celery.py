@@ -177,6 +177,23 @@ def test_sender_of_an_unknown_task_gets_not_registered_at_once(app, nodes, tmp_p
         app.send_task("tasks.mistyped").get(timeout=20)
 
 
+@pytest.mark.parametrize("options", [(), ("--autoscale", "1,1")])
+def test_prefork_worker_starts_no_task_after_sigterm(app, nodes, tmp_path, options):
+    write_tasks(tmp_path, nodes, 3_600)
+    with worker(tmp_path, "one", *options) as one, sync.connect(nodes) as mk:
+        for name in "abc":
+            app.send_task("tasks.hold", (name,))
+        wait_begun(tmp_path, "a")
+        wait_until(lambda: mk.queue(tmp_path.name).stats()["in_flight"] == 3)
+        one.stop()
+        wait_until(lambda: "Warm shutdown" in one.output())
+        (tmp_path / "a.go").touch()
+
+        assert 0 == one.wait(30)
+        stats = mk.queue(tmp_path.name).stats()
+        assert (1, 2) == (stats["acknowledged_total"], stats["ready"])
+
+
 def test_cold_shutdown_ends_a_warm_shutdown(app, nodes, tmp_path):
     write_tasks(tmp_path, nodes, 30)
     with worker(tmp_path, "one") as one:

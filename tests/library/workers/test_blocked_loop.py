@@ -1,6 +1,5 @@
 """Tests the thread that extends messages while `async def` jobs block the event loop."""
 
-import asyncio
 import time
 
 import pytest
@@ -38,14 +37,13 @@ async def test_messages_are_extended_while_jobs_block_one_after_another(other, k
 
     monkeypatch.setattr(loop_watch.LoopWatch, "_extend", counted)
     monkeypatch.setattr(loop_watch, "EXTENDED_SHARE", 0)
-    monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 600)
 
     @other.queue(key, visibility=600).worker
     async def download(number):
         if number == 1:
             queue.send(2)
             wait_blocking(lambda: queue.stats()["in_flight"] == 2)
-            monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 0.3)
+            monkeypatch.setattr(loop_watch, "BLOCKED_SHARE", 0.3 / 600)
         wait_blocking(lambda: len(extensions) >= number)
         messages = client.ask("queue.peek", {"queue": key, "state": "in_flight"}, changes=False)["messages"]
         timeouts.append(messages[-1]["running_s"] + messages[-1]["due_in_s"])
@@ -75,15 +73,13 @@ async def test_message_of_a_call_that_hangs_goes_to_another_worker(other, key, o
 
 
 async def test_message_that_timed_out_while_the_loop_was_blocked_is_not_started(monkeypatch, caplog):
-    monkeypatch.setattr(loop_watch, "BLOCKED_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(loop_watch, "NOTICED_SECONDS", 0.1)
     monkeypatch.setattr(loop_watch, "CAUTIOUS_SECONDS", 60)
-    # The scripted node shares the blocked loop, so it could not respond to the thread.
-    monkeypatch.setattr(loop_watch.LoopWatch, "_extend", lambda *_: asyncio.sleep(0))
     started = []
 
     async with scripted(queue_extend=lambda asked: STALE if asked.body["msg_id"] == "2" else {}) as (client, node):
 
-        @client.queue("q").worker
+        @client.queue("q", visibility=3_600).worker
         async def work(payload):
             started.append(payload)
             wait_blocking(lambda: caplog.messages)

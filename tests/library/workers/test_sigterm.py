@@ -16,7 +16,7 @@ from tests.library.scripted import concurrently, scripted
 
 #: The start of each test program.
 PROGRAM = """
-import asyncio, multiprocessing, os, signal, sys, time
+import asyncio, multiprocessing, os, signal, sys, threading, time
 import mufakat, mufakat.sync
 
 NODE, QUEUE = sys.argv[1:]
@@ -117,6 +117,33 @@ def test_messages_are_settled_although_a_job_blocks_the_event_loop(started, node
 
         message = client.queue(key).take(wait=20)
         assert (message.payload, message.delivery, client.queue(key).stats()["acknowledged_total"]) == (2, 1, 1)
+
+
+@pytest.mark.long
+def test_thread_that_finishes_beside_a_blocked_event_loop_is_acknowledged(started, node, key):
+    text = """
+        mk, is_blocked = mufakat.connect(NODE), threading.Event()
+
+        @mk.queue(QUEUE).worker
+        def job(number):
+            if number == 2:
+                return block()
+            began.set()
+            is_blocked.wait()
+
+        async def block():
+            began.wait()
+            is_blocked.set()
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(1_000)
+
+        began = threading.Event()
+        asyncio.run(mk.run(drain=0.5))
+    """
+    with mufakat.sync.connect(node) as client, started(text, messages=2) as worker:
+        assert worker.wait(30) == -signal.SIGTERM
+
+        assert (client.queue(key).take(wait=20).payload, client.queue(key).stats()["acknowledged_total"]) == (2, 1)
 
 
 @pytest.mark.long

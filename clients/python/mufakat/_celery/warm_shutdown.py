@@ -2,59 +2,49 @@
 
 Celery leaves that loop first, and then reads the last results slowly. If a pool process exits before its result is
 read, the task is never acknowledged and runs again. The signals and their meanings stay those of Celery.
+
+No task starts after the signal. The unstarted tasks are requeued when the channel closes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from time import monotonic
 from typing import Any
 
-from celery.exceptions import WorkerShutdown
+from celery.concurrency.prefork import TaskPool
 from celery.worker import state
-
-#: A pool process gets this time to accept a task that was sent to it just before the shutdown.
-ACCEPT_SECONDS = 5.0
 
 
 def finish_tasks_in_the_loop(consumer: Any) -> None:
-    # Only the prefork pool uses the semaphore.
-    if consumer.hub is not None and consumer.pool.uses_semaphore:
+    if consumer.hub is not None and isinstance(consumer.pool, TaskPool):
         consumer.hub.create_loop = partial(_loop, consumer.hub.create_loop, consumer)
+        consumer.pool.apply_async = partial(_apply, consumer.pool.apply_async)
+
+
+def _is_warm_shutdown() -> bool:
+    # A signal sets its flag to the exit code, which may be 0.
+    flags = state.should_stop, state.should_terminate
+    stops, terminates = (flag is not None and flag is not False for flag in flags)
+    return stops and not terminates
+
+
+def _apply(apply_async: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+    return None if _is_warm_shutdown() else apply_async(*arguments, **options)
 
 
 def _loop(create_loop: Callable[[], Iterator[None]], consumer: Any) -> Iterator[None]:
     """Yields after each iteration of the event loop. Celery then checks for a shutdown, so a drain does not yield."""
-    iterations = create_loop()
-    for _ in iterations:
-        if _is_warm_shutdown():
-            _drain(iterations, consumer)
-        yield
+    for _ in create_loop():
+        if not (_is_warm_shutdown() and _is_draining(consumer)):
+            yield
 
 
-def _is_warm_shutdown() -> bool:
-    """Raises `WorkerTerminate` after a signal for a cold shutdown, as Celery's own check does."""
-    try:
-        state.maybe_shutdown()
-    except WorkerShutdown:
-        return True
-    return False
-
-
-def _drain(iterations: Iterator[None], consumer: Any) -> None:
+def _is_draining(consumer: Any) -> bool:
+    """Stops the supply of tasks, and returns True if a pool process still has one."""
     consumer.task_consumer.cancel()
-    # Forget the prefetched tasks that wait for a free process. They are requeued when the channel closes.
-    slots = consumer.controller.semaphore
-    free = slots.value
-    slots.clear()
-    slots.value = free
-    until_s = monotonic() + ACCEPT_SECONDS
-
-    def is_busy() -> bool:
-        return bool(state.active_requests) or (slots.value < slots.initial_value and monotonic() < until_s)
-
-    if is_busy():
-        for _ in iterations:
-            if not (_is_warm_shutdown() and is_busy()):
-                return
+    pool = consumer.pool._pool
+    while pool.outbound_buffer:
+        pool.outbound_buffer.popleft().discard()
+    # Celery's own shutdown waits for the same jobs.
+    return bool(pool._cache)

@@ -111,7 +111,7 @@ class Message(Generic[Payload]):
         #: True if the worker itself stops the handler. The delivery then does not count as an attempt.
         self.is_interrupted: bool = False
         #: True once the handler has succeeded. The ack may still wait for the event loop.
-        self._has_succeeded = False
+        self.has_succeeded: bool = False
         #: The latest request to settle the message.
         self._settling: Settling | None = None
         self._body: Body | None = None
@@ -185,7 +185,7 @@ class Message(Generic[Payload]):
         if error is None:
             # A plain ack would lose the follow-up messages that the handler could not send.
             obstacle = self._settling and self._settling.obstacle
-            self._has_succeeded = not obstacle
+            self.has_succeeded = not obstacle
             end = self.fail(obstacle) if obstacle else self.ack()
         elif self.is_interrupted:
             end = self.give_back()
@@ -289,7 +289,7 @@ class Message(Generic[Payload]):
         """Settles the message from another thread, because the process is about to end. An unfinished message is
         requeued after `delay`, and uses up no attempt. Has no effect if the cluster has an earlier settlement."""
         body = {"msg_id": self.id, "receipt": self._receipt}
-        if self._has_succeeded:
+        if self.has_succeeded:
             await calls.ask("queue.ack", body)
         else:
             await calls.ask("queue.nack", {**body, "unseen": True, "delay": delay})

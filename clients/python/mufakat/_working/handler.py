@@ -9,7 +9,7 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
-from typing import Any
+from typing import Any, Protocol
 
 from .._connection.calls import Calls
 from .._threads import Threads
@@ -19,6 +19,13 @@ from ..backoff import Backoff
 WAIT_NOTICE_SECONDS = 2.0
 
 logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class Delivered(Protocol):
+    """A message."""
+
+    payload: Any
+    has_succeeded: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,11 +40,11 @@ class Handler:
     retry: Backoff | None
     concurrency: int
 
-    async def call(self, payload: Any, threads: Threads, calls: Calls) -> None:
+    async def call(self, message: Delivered, threads: Threads, calls: Calls) -> None:
         if iscoroutinefunction(self.function):
-            await self.function(payload)
+            await self.function(message.payload)
             return
-        result = await self._call_in_thread(payload, threads, calls)
+        result = await self._call_in_thread(message, threads, calls)
         if isawaitable(result):
             # The function is async but has a synchronous decorator, so its coroutine must still be awaited.
             task = asyncio.current_task()
@@ -46,13 +53,13 @@ class Handler:
                 task.cancel()
             await result
 
-    async def _call_in_thread(self, payload: Any, threads: Threads, calls: Calls) -> Any:
+    async def _call_in_thread(self, message: Delivered, threads: Threads, calls: Calls) -> Any:
         """Runs the function in a thread and returns its result.
 
         If the calling task is cancelled while the function runs, this method keeps waiting for the thread. That is
         safe, because the task handles only one message and then ends. A second cancellation ends the waiting.
         """
-        submitted = threads.submit(partial(copy_context().run, _call, self.function, payload))
+        submitted = threads.submit(partial(copy_context().run, _call, self.function, message))
         ending = asyncio.wrap_future(submitted)
         try:
             try:
@@ -71,9 +78,12 @@ class Handler:
         return ending.result()
 
 
-def _call(function: Callable[..., Any], payload: Any) -> Any:
+def _call(function: Callable[..., Any], message: Delivered) -> Any:
     """Calls the function, and converts `StopIteration` to `RuntimeError` because a future cannot carry it."""
     try:
-        return function(payload)
+        result = function(message.payload)
     except StopIteration as error:
         raise RuntimeError("The function raised StopIteration.") from error
+    # Record the success here, because a blocked event loop may not see it before the process ends.
+    message.has_succeeded = not isawaitable(result)
+    return result

@@ -31,8 +31,10 @@ from ..messages import EXTENDED_MAX, Message
 
 #: Interval at which the thread checks the loop.
 CHECK_SECONDS = 0.1
-#: The loop counts as blocked after this fraction of the shortest visibility timeout, but within this time.
-BLOCKED_SHARE, BLOCKED_SECONDS_MAX = 1 / 12, 1.0
+#: The loop counts as blocked after this fraction of the shortest visibility timeout.
+BLOCKED_SHARE = 1 / 12
+#: A shorter block of this length endangers no message, but is reported too.
+NOTICED_SECONDS = 1.0
 #: The thread extends the messages at most once in this fraction of the shortest visibility timeout.
 EXTENDED_SHARE = 1 / 6
 #: The assumed visibility timeout of a message that follows its queue, until its first extension reports the real one.
@@ -141,22 +143,21 @@ class LoopWatch:
             task, now_s = asyncio.current_task(self._loop), monotonic()
             visibility = min(each.visibility or UNKNOWN_VISIBILITY_SECONDS for each in messages)
             visibility = min(visibility, *(each or inf for each in self._queues.values()))
-            if now_s - asked_s >= min(visibility * BLOCKED_SHARE, BLOCKED_SECONDS_MAX):
+            is_blocked = now_s - asked_s >= visibility * BLOCKED_SHARE
+            if is_blocked or now_s - asked_s >= NOTICED_SECONDS:
                 self._blocked_s = now_s
                 if task is not None and task is seen and any(each.is_held for each in messages):
                     self._warn()
-                if task is not extended_in and now_s - self._extended_s >= visibility * EXTENDED_SHARE:
-                    self._extended_s, extended_in = now_s, task
-                    may_have_unread = now_s - asked_s >= visibility * EXTENDED_SHARE
-                    self._send(partial(self._extend, messages, may_have_unread))
-                    self._blocked_s = monotonic()
+            if is_blocked and task is not extended_in and now_s - self._extended_s >= visibility * EXTENDED_SHARE:
+                self._extended_s, extended_in = now_s, task
+                self._send(partial(self._extend, messages))
+                self._blocked_s = monotonic()
             seen = task
 
-    async def _extend(self, messages: list[Message[Any]], may_have_unread: bool, calls: Calls) -> None:
+    async def _extend(self, messages: list[Message[Any]], calls: Calls) -> None:
         await _in_batches(each.renew_through(calls) for each in messages)
-        if may_have_unread:
-            for queue in self._queues:
-                await self._extend_unread(queue, {each.id for each in messages}, calls)
+        for queue in self._queues:
+            await self._extend_unread(queue, {each.id for each in messages}, calls)
 
     async def _extend_unread(self, queue: str, known: set[str], calls: Calls) -> None:
         """Extends the messages that a node has delivered into the socket of the blocked loop. Otherwise the node

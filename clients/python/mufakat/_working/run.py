@@ -167,7 +167,7 @@ class Run:
     async def _attempt(self, handler: Handler, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
         _current.set(message)
         try:
-            await handler.call(message.payload, threads, self._client.calls)
+            await handler.call(message, threads, self._client.calls)
         except BaseException as error:
             if not is_failure(error):
                 raise
