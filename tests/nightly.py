@@ -33,12 +33,13 @@ def marked_tests(*arguments: str) -> Command:
 def with_dependencies(name: str, *, resolution: str) -> list[Command]:
     """Runs the main tests and those of all workers with other versions of the packages that users install."""
     venv = f"build/{name}"
+    adapters = [f"tests/library/frameworks/test_{name}.py" for name in ("celery", "taskiq")]
     wanted = "-r pyproject.toml -r clients/python/pyproject.toml --extra certs,celery,dogpile,taskiq"
     return [
         make(f"VENV={venv} {venv}/.installed-test"),
         module(f"uv pip install --python {venv} --upgrade --only-binary :all: --resolution {resolution} {wanted}"),
         make(f"VENV={venv} test"),
-        (f"{venv}/bin/python", "-m", "pytest", "tests/library/workers", "tests/library/frameworks/test_taskiq.py"),
+        (f"{venv}/bin/python", "-m", "pytest", "tests/library/workers", *adapters),
     ]
 
 

@@ -135,7 +135,7 @@ class ClientBase:
             for each in tuple(holders):
                 each.on_lost()
 
-        self._calls = self.new_calls(on_lost)
+        self._calls = self._calls_to(self._addresses, on_lost)
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
@@ -148,9 +148,12 @@ class ClientBase:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._with_loop: AsyncGenerator[None, None] | None = None
 
-    def new_calls(self, on_lost: OnLost | None = None) -> Calls:
+    def new_calls(self) -> Calls:
         """Returns a request sender with connections of its own. Another thread may use it in its own event loop."""
-        return Calls(Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost), self._timeout)
+        return self._calls_to(self._calls.nodes.addresses, None)
+
+    def _calls_to(self, addresses: Sequence[str], on_lost: OnLost | None) -> Calls:
+        return Calls(Nodes(addresses, self._headers, self._parse_float, self._trust, on_lost), self._timeout)
 
     @property
     def calls(self) -> Calls:

@@ -73,6 +73,11 @@ class Nodes:
         self._finding: dict[str, asyncio.Task[Link]] = {}
         self.is_closed: bool = False
 
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The given and the discovered addresses. Any thread may read them."""
+        return tuple(self._nodes)
+
     def chosen(self, group: str) -> Link | None:
         """Returns the open connection to the current node of the group, or None."""
         node = self._chosen.get(group)

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from contextvars import ContextVar
-from time import monotonic, sleep
 from typing import Any
 
 from .._arguments import seconds
@@ -79,12 +79,12 @@ class Run:
 
     def enforce_stop(self) -> None:
         # A thread or a blocking call cannot be cancelled, and a blocked loop sends no ack.
-        sleep(self._drain_s + CLEANUP_SECONDS)
+        time.sleep(self._drain_s + CLEANUP_SECONDS)
         self._watch.settle_all(REQUEUE_SECONDS)
 
     def _stop(self) -> None:
         if self._stopped_s is None:
-            self._stopped_s = monotonic()
+            self._stopped_s = time.monotonic()
         # RuntimeError means that the event loop is closed.
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._stopping.set)
@@ -115,7 +115,7 @@ class Run:
         assert self._stopped_s is not None, "a stop was requested"
         if running := jobs.unfinished():
             logger.warning("the worker is stopping, and gives %d job(s) up to %g s", running, self._drain_s)
-        if unfinished := await jobs.drain(self._stopped_s + self._drain_s - monotonic()):
+        if unfinished := await jobs.drain(self._stopped_s + self._drain_s - time.monotonic()):
             logger.warning("%d job(s) did not finish within `drain`, which is %g s", unfinished, self._drain_s)
 
     async def _end_process(self) -> None:
