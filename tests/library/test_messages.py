@@ -15,6 +15,7 @@ from mufakat._connection import subscription
 from mufakat._consuming import consumer as _consumer
 from tests.helpers import eventually
 from tests.library.scripted import (
+    LATE,
     NO_LEADER,
     STALE,
     ReceivedRequest,
@@ -91,7 +92,7 @@ async def test_handler_continues_when_its_nodes_fail(is_notified):
 @pytest.mark.long
 async def test_take_retries_with_the_remaining_wait_and_cancels_on_timeout():
     """Regression: messages were delivered after the caller had given up, and stayed hidden until they timed out."""
-    async with two_nodes() as (client, one, other):
+    async with two_nodes(**LATE) as (client, one, other):
         taking = asyncio.create_task(client.queue("q").take(wait=1))
         await eventually(lambda: one.asked or other.asked)
         stopping, staying = (one, other) if one.asked else (other, one)

@@ -14,7 +14,15 @@ import mufakat.sync
 from mufakat._client_base import PROBE_KEY
 from mufakat._connection import breaker, calls
 from tests.helpers import eventually
-from tests.library.scripted import NO_LEADER, ReceivedRequest, ScriptedNode, ScriptedResponse, scripted, two_nodes
+from tests.library.scripted import (
+    LATE,
+    NO_LEADER,
+    ReceivedRequest,
+    ScriptedNode,
+    ScriptedResponse,
+    scripted,
+    two_nodes,
+)
 
 #: The documented limit is one second. The rest is a margin for busy hosts.
 SOON_SECONDS = 3.0
@@ -159,7 +167,7 @@ async def test_lease_is_released_if_its_response_was_lost(gives_up):
     """Otherwise other callers would wait for a lease that its holder does not know about."""
     serves = False
     async with scripted(
-        cache_get=lambda _: {"hit": False, "lease": 5} if serves else None, cache_delete={"deleted": False}
+        cache_get=lambda _: {"hit": False, "lease": 5} if serves else None, cache_delete={"deleted": False}, **LATE
     ) as (client, node):
         waiting = asyncio.create_task(client.cache().get_or_set("a", seven))
         await node.wait_asked("cache.get")

@@ -22,10 +22,10 @@ from ._connection.breaker import Breaker, RejectedKeys
 from ._connection.calls import Calls
 from ._connection.link import OnLost, ParseFloat
 from ._connection.nodes import Nodes
+from ._handler import Handler
 from ._isolation import Isolation
 from ._tasks import Background
 from ._threads import THREAD
-from ._working.handler import Handler
 from .errors import Deadlock
 
 #: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.

@@ -13,8 +13,8 @@ from typing import Any, Generic, Literal, ParamSpec, overload
 
 from ._arguments import concurrency_of, key_of, seconds, several, text
 from ._client_base import ClientBase
+from ._handler import Handler
 from ._values import BATCH_MAX, batches
-from ._working.handler import Handler
 from ._working.run import DRAIN_SECONDS, Run
 from ._working.sigterm import listening
 from .backoff import Backoff

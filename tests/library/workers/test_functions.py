@@ -13,9 +13,8 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _client_base
+from mufakat import _client_base, _handler
 from mufakat._consuming import consumer
-from mufakat._working import handler
 from tests.helpers import WITHIN_SECONDS
 from tests.library.scripted import LATE, ScriptedNode, concurrently, given, scripted
 
@@ -89,7 +88,7 @@ async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
 @pytest.mark.parametrize("fails", [False, True])
 async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fails, monkeypatch, caplog):
     """Regression: the message was requeued immediately, so another worker processed it concurrently."""
-    monkeypatch.setattr(handler, "WAIT_NOTICE_SECONDS", 0.1)
+    monkeypatch.setattr(_handler, "WAIT_NOTICE_SECONDS", 0.1)
     began, may_end = Event(), Event()
 
     def work(_: int) -> None:
@@ -116,9 +115,9 @@ async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fail
 WORKS = """
 import asyncio, os, sys
 import mufakat, mufakat.sync
-from mufakat._working import handler
+from mufakat import _handler
 
-handler.WAIT_NOTICE_SECONDS = 0.1
+_handler.WAIT_NOTICE_SECONDS = 0.1
 _, kind, address, queue = sys.argv
 mk = (mufakat if kind == "asyncio" else mufakat.sync).connect(address)
 

@@ -1,1 +1,1 @@
-"""Runs the jobs of workers: the calls of their functions, their shutdown, and a blocked event loop."""
+"""Runs the jobs of workers: their start, their shutdown, and a blocked event loop."""

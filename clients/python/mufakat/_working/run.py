@@ -19,12 +19,12 @@ from typing import Any
 
 from .._arguments import seconds
 from .._client_base import ClientBase
+from .._handler import Handler
 from .._tasks import is_failure
 from .._threads import Threads
 from ..errors import MufakatError
 from ..messages import END_SECONDS, Consumer, Message
 from . import sigterm
-from .handler import Handler
 from .jobs import Jobs
 from .loop_watch import LoopWatch
 

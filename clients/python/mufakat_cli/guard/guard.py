@@ -358,7 +358,9 @@ def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) ->
     with socket.socket(fileno=descriptor) as control, suppress(ConnectionError):
         control.set_inheritable(False)
         while (received := socket.recv_fds(control, REQUEST_BYTES_MAX, 2))[0]:
-            (held_s, *variables), (channel, stdin) = received[0].split(b"\0"), received[1]
+            request, (channel, stdin) = received[:2]
+            # A `queue run` of an earlier release separates the fields with spaces.
+            held_s, *variables = request.split(b"\0" if b"\0" in request else None)
             control.send(b"!")
             os.environb.update(each.partition(b"=")[::2] for each in variables)
             os.dup2(stdin, 0)

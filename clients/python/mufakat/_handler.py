@@ -11,9 +11,9 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Protocol
 
-from .._connection.calls import Calls
-from .._threads import Threads
-from ..backoff import Backoff
+from ._connection.calls import Calls
+from ._threads import Threads
+from .backoff import Backoff
 
 #: A stopping worker logs that it waits for a thread after this time.
 WAIT_NOTICE_SECONDS = 2.0
