@@ -40,7 +40,9 @@ def test_javascript_client_applies_each_request_exactly_once(shared, tmp_path):
             assert "token:" in client.stdout.readline()
             assert client.stdout.readline() == "some\n"
             kill_nodes(shared.surroundings, [shared.leader("cache")])
-            told, _ = client.communicate(timeout=30)
+            client.wait(30)
+            # `communicate` would miss the lines that `readline` has already buffered.
+            told = client.stdout.read()
         finally:
             client.kill()
     assert told.split() == [str(COUNTED), "bad_request"]
