@@ -81,7 +81,8 @@ class Hit(Answer, kw_only=True):
 
 class NotFound(NotDone, kw_only=True):
     """The key does not exist. If the request had `wait` or `lease_ttl`, the response has `lease`: this client may
-    compute the value. If another client already has that lease, the response has `filling` instead."""
+    compute the value. If another client already has that lease, the response has `filling` instead. `fill`
+    identifies the computation. `expired` means that the lease of the request's `fill` expired without a result."""
 
     reason: Literal["not_found"] = "not_found"
     stale: bool | UnsetType = UNSET
@@ -89,6 +90,20 @@ class NotFound(NotDone, kw_only=True):
     lease_expires_in_s: float | UnsetType = UNSET
     filling: bool | UnsetType = UNSET
     retry_in_s: float | UnsetType = UNSET
+    fill: int | UnsetType = UNSET
+    expired: bool | UnsetType = UNSET
+
+
+class Renewed(Answer, kw_only=True):
+    """The fill lease is valid for `lease_expires_in_s` more seconds."""
+
+    lease_expires_in_s: float
+
+
+class LeaseEnded(NotDone, kw_only=True):
+    """The fill lease has ended: it was used or released, it expired, or the key has changed."""
+
+    reason: Literal["not_held"] = "not_held"
 
 
 class NoLine(NotDone, kw_only=True):

@@ -88,10 +88,18 @@ class ReadBody(Struct, forbid_unknown_fields=True):
     stale_ok: StaleOk = False
     wait: Wait | None = None
     lease_ttl: LeaseTtl | None = None
+    fill: Annotated[Token | None, Meta(description="stop waiting when another fill replaces this one")] = None
 
     @property
     def uses_fill_lease(self) -> bool:
         return self.wait is not None or self.lease_ttl is not None
+
+
+class RenewBody(Struct, forbid_unknown_fields=True):
+    key: Name
+    lease: Token
+    lease_ttl: Annotated[LeaseTtl, Meta(description="seconds from the end of `wait`")]
+    wait: Annotated[Wait, Meta(description="seconds for which the request stays open")] = 0
 
 
 class KeysBody(Struct, forbid_unknown_fields=True):
@@ -105,9 +113,12 @@ class DeleteBody(Struct, forbid_unknown_fields=True):
 
 
 class IncrBody(Struct, forbid_unknown_fields=True):
+    NOT_BOTH: ClassVar = (("ttl", "initial_ttl"),)
+
     key: Name
     by: Integer = 1
     ttl: Annotated[Ttl | None, Meta(description="if omitted, the key keeps its expiry")] = None
+    initial_ttl: Annotated[Ttl | None, Meta(description="like `ttl`, but only if the key is missing")] = None
 
 
 class InvalidateBody(Struct, forbid_unknown_fields=True):
@@ -217,5 +228,5 @@ def ttl_ms_of(ttl: float | None) -> int | None:
     return None if ttl is None else max(1, round(ttl * 1000))
 
 
-def lease_ms_of(body: ReadBody) -> int:
+def lease_ms_of(body: ReadBody | RenewBody) -> int:
     return LEASE_MS_DEFAULT if body.lease_ttl is None else max(1, round(body.lease_ttl * 1000))

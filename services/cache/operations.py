@@ -36,6 +36,7 @@ from .local.filling import FillCoordinator
 from .local.history import PrefixHistory
 from .local.invalidations import Invalidations
 from .local.lines import make_local_lines
+from .local.renewals import Renewals
 from .reading import find, read_many, read_one, read_rows
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
@@ -69,7 +70,8 @@ def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) ->
     asker = f"{context.node_id}:{context.boot}"
     fills = context.parts[FillCoordinator] = FillCoordinator(node, asker, context.background)
     changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
-    node.count_waiting = lambda: fills.waiting + len(changes)
+    renewals = context.parts[Renewals] = Renewals(node, context.background)
+    node.count_waiting = lambda: fills.waiting + renewals.count + len(changes)
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])
     metrics.cache_fill_leases.watch(lambda: [((), coherence.machine.statistics().fill_leases)])
     metrics.cache_fill_waiting.watch(lambda: [((), fills.waiting)])
@@ -127,6 +129,23 @@ async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotF
 
 
 @cache.answers(
+    "cache.renew", post("/cache/renew"), refuses=WRITE, example=_KEY | {"lease": 9, "lease_ttl": 10}
+)
+async def renew(call: Call, body: bodies.RenewBody) -> answers.Renewed | answers.LeaseEnded:
+    """Renew a fill lease.
+
+    With `wait`, the request stays open for that time, or until the lease ends. If the client disconnects meanwhile,
+    the lease ends two seconds later, unless it is renewed again.
+    """
+    key, lease_ms = bodies.key_of(call.context, body.key), bodies.lease_ms_of(body)
+    call.node()  # Raises if this node's cache data is damaged. In that case there is no `Renewals` to look up.
+    left_ms = await call.context.parts[Renewals].renew(
+        key, body.lease, lease_ms=lease_ms, wait_s=body.wait, deadline_ms=call.deadline_ms
+    )
+    return answers.LeaseEnded() if left_ms is None else answers.Renewed(lease_expires_in_s=left_ms / 1000)
+
+
+@cache.answers(
     "cache.delete", post("/cache/delete"), refuses=(*WRITE, "version_mismatch", "lease_lost"), example=_KEY
 )
 async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKept:
@@ -145,7 +164,10 @@ async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
     """Add to an integer. A missing key counts as 0."""
     context = call.context
     key = bodies.key_of(context, body.key, is_new=True)
-    return await _write(call, Incr(key, body.by, context.node_id, bodies.ttl_ms_of(body.ttl)), answers.Counted)
+    if body.ttl is not None and body.initial_ttl is not None:
+        raise bad_request("The fields `ttl` and `initial_ttl` cannot be combined; use only one of them.")
+    command = Incr(key, body.by, context.node_id, bodies.ttl_ms_of(body.ttl), bodies.ttl_ms_of(body.initial_ttl))
+    return await _write(call, command, answers.Counted)
 
 
 @cache.answers(

@@ -234,6 +234,8 @@ async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dic
 def _check_lease_read(call: Call, asked: ReadBody) -> None:
     """Validates a read that may take a fill lease. Raises `ApiError` (400, 403)."""
     if not asked.uses_fill_lease:
+        if asked.fill is not None:
+            raise bad_request("The field `fill` needs `wait`.")
         return
     call.check_same_origin()
     if asked.stale_ok:
@@ -249,15 +251,16 @@ async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, A
     lines = context.parts[FillCoordinator]
     claim = call.choose_key(call.node(), partial(lines.is_claimed_by, key)) or ""
     result = await lines.read(
-        key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim, deadline_ms=call.deadline_ms
-    )
+        key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim, deadline_ms=call.deadline_ms,
+        fill=asked.fill,
+    )  # fmt: skip
     if result["hit"]:
         return _filled(context.parts[Coherence], key, result)
     left_s = max(0, result["lease_expires_ms"] - call.node().cluster_time_ms()) / 1000
+    more: dict[str, Any] = {name: result[name] for name in ("replayed", "fill", "expired") if name in result}
     if "lease" in result:
-        replayed = {"replayed": True} if "replayed" in result else {}
-        return {**_ABSENT, "lease": result["lease"], "lease_expires_in_s": left_s, **replayed}
-    return {**_ABSENT, "filling": True, "retry_in_s": min(left_s, RETRY_S_MAX)}
+        return {**_ABSENT, "lease": result["lease"], "lease_expires_in_s": left_s, **more}
+    return {**_ABSENT, "filling": True, "retry_in_s": min(left_s, RETRY_S_MAX), **more}
 
 
 def _read_stale(coherence: Coherence, key: str) -> dict[str, Any]:

@@ -16,11 +16,11 @@ from typing import Any
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters
 from mufakat_server.services.lock.replicated.deadlock_detection import Search
-from mufakat_server.services.lock.replicated.machine import LockMachine, cancelled, with_later_fields
+from mufakat_server.services.lock.replicated.machine import LockMachine, with_later_fields
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
-from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, granted
+from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, cancelled, granted
 from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
 from .conversion import Conversion
@@ -30,7 +30,7 @@ SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
 #: Result fields that `fc3f489` does not have.
 LATER = frozenset({"cycle_length", "more"})
 
-MACHINE = Conversion(replaced=("_handlers", "_limit", "_tables", "limits"))
+MACHINE = Conversion(replaced=("_handlers", "_limit", "_on_changed", "_tables", "limits"))
 #: `hand_over` adds the waiters again, because the current rules merge the requests of one owner.
 TABLES = Conversion(
     moved=(
@@ -38,7 +38,7 @@ TABLES = Conversion(
         "time_ms",
     ),
     replaced=("_deadlines", "boots", "contended", "waiters", "waits"),
-    unused=("done", "periods", "to_advance", "unmoved"),
+    unused=("changed", "done", "periods", "to_advance", "unmoved", "watched"),
 )  # fmt: skip
 
 

@@ -24,6 +24,8 @@ class Holder(Struct):
     #: Only for a lock with slots: the total number of slots, and the number that this holder has.
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
+    #: Only if the lock was acquired with a `value`.
+    value: str | UnsetType = UNSET
 
 
 class CurrentHolder(Struct):
@@ -118,6 +120,23 @@ class Valid(Answer, kw_only=True):
     expires_in_s: float | None
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
+    value: str | UnsetType = UNSET
+
+
+class WatchedHolder(Struct):
+    owner: str
+    mode: str
+    token: int
+    #: Empty if the lock was acquired without a `value`.
+    value: str
+
+
+class Holders(Struct, kw_only=True):
+    """The holders of a lock: up to 1,000, lowest token first. The list is empty if the lock is free."""
+
+    key: str
+    holders: list[WatchedHolder]
+    holder_count: int
 
 
 class Waiter(Struct):

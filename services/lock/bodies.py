@@ -18,6 +18,8 @@ from .replicated.limits import LOCKS_MAX
 TTL_S_MAX = 30 * 24 * 3600
 WAIT_S_MAX = 3600
 SLOTS_MAX = 1000
+#: Maximum size of the `value` of a hold, as UTF-8.
+VALUE_BYTES_MAX = 4096
 #: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
 #: Maximum `limit` for a page of the wait-for graph. All edges of a lock share a page, which may then exceed `limit`.
@@ -53,6 +55,11 @@ class AcquireBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
     ] = None
     slots: Annotated[Slots | None, Meta(description="semaphore capacity; cannot be combined with `mode`")] = None
     take: Annotated[Slots, Meta(description="number of `slots` to acquire")] = 1
+    value: Annotated[str, Meta(max_length=VALUE_BYTES_MAX, description="text for others, such as an address")] = ""
+
+
+class WatchQuery(LockBody, forbid_unknown_fields=True, kw_only=True):
+    since: Annotated[str | None, Meta(description="the id of the last event; skips it if nothing has changed")] = None
 
 
 class WantedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
@@ -140,6 +147,7 @@ def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
         period_of(body, context),
         slots,
         body.take,
+        body.value and value_of(body),
     )
 
 
@@ -167,6 +175,12 @@ def slots_of(body: AcquireBody) -> int:
     if body.slots and not is_exclusive(body.mode):
         raise bad_request("The field `slots` cannot be combined with the shared mode; leave out `mode`.")
     return body.slots or 0
+
+
+def value_of(body: AcquireBody) -> str:
+    if (size := len(body.value.encode())) > VALUE_BYTES_MAX:
+        raise bad_request(f"The field `value` has {size} bytes as UTF-8; at most {VALUE_BYTES_MAX} are allowed.")
+    return body.value
 
 
 def period_of(body: AcquireBody, context: NodeContext) -> str:

@@ -4,6 +4,8 @@ Each operation proposes one command or makes one read, and converts the result t
 reports times on the cluster's replicated clock ("cluster time"). The operations convert them to seconds from now.
 """
 
+from collections.abc import AsyncIterator
+from contextlib import aclosing
 from typing import Any
 
 import msgspec
@@ -15,7 +17,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.answers import NotKept, check, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.api.operation import Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.machine import machine_of
 
@@ -26,6 +28,7 @@ from .answers import (
     Granted,
     GrantedAll,
     Graph,
+    Holders,
     Listed,
     NoneGranted,
     NotGranted,
@@ -39,6 +42,7 @@ from .answers import (
 from .local.history import LockHistory
 from .local.recent_deadlocks import Deadlocks, visible_steps
 from .local.waiting import LockWaits
+from .local.watching import LockWatches
 from .replicated.commands import Acquire, Release, Renew
 
 _LIMIT_DETAILS = {
@@ -62,7 +66,8 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
     waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
     context.parts[Deadlocks] = Deadlocks(node)
-    node.count_waiting = lambda: waits.waiting
+    watches = context.parts[LockWatches] = LockWatches(node)
+    node.count_waiting = lambda: waits.waiting + watches.count
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.cancelling)])
     context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
     context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
@@ -221,6 +226,22 @@ async def status(call: Call, body: bodies.LockBody) -> Status:
     key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
     return msgspec.convert(in_seconds(machine.status(key), _now_ms(call)), Status)
+
+
+@lock.events(
+    "lock.watch", get("/lock/watch"), of={"holders": Holders}, refuses=(*READ, "quota"), example={"key": "A"}
+)
+async def watch(call: Call, body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
+    """Watch the holders of a lock.
+
+    The first event has the current holders, and each change sends another event. A client that reconnects, or is
+    1,000 events behind, misses the changes in between.
+    """
+    key = bodies.key_of(body, call.context)
+    call.node()  # Raises if this node's lock data is damaged. In that case there is no `LockWatches` to look up.
+    async with aclosing(call.context.parts[LockWatches].events(call, key, body.since)) as events:
+        async for batch in events:
+            yield batch
 
 
 @lock.answers("lock.list", get("/lock/list"), refuses=READ, example={"prefix": "job:"})

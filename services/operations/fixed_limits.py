@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.base.replicated.limits import WhenFull
-from mufakat_server.services.cache.local import change_feed, coherence, filling
+from mufakat_server.services.cache.local import change_feed, coherence, filling, renewals
 from mufakat_server.services.cache.replicated import uploads
 from mufakat_server.services.cache.replicated.tables import (
     fill_leases,
@@ -18,6 +18,7 @@ from mufakat_server.services.cache.replicated.tables import (
     scripts,
     sender_results,
 )
+from mufakat_server.services.lock.local import watching
 from mufakat_server.services.lock.local.recent_deadlocks import REMEMBERED_MAX
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
@@ -57,6 +58,11 @@ _LOCK = (
         "period_bytes_max", lambda machine: int(machine.limits.in_force["bytes_max"] * PERIODS_QUOTA), "rejects",
         "Bytes of done periods, a quarter of `bytes_max`.", lambda machine: machine.period_bytes,
     ),
+    FixedLimit(
+        "node_watchers_max", watching.WATCHES_MAX, "rejects",
+        "Watchers at one node.", lambda watches: watches.count, watching.LockWatches,
+    ),
+    FixedLimit("node_watch_buffer_max", watching.BUFFERED_MAX, "evicts", "Unread changes of one watcher."),
     FixedLimit("node_deadlocks_max", REMEMBERED_MAX, "evicts", "Recent deadlocks that one node shows."),
     _cancellations(lambda waits: waits.cancelling, LockWaits),
 )  # fmt: skip
@@ -134,6 +140,10 @@ _CACHE = (
     FixedLimit(
         "node_waiting_max", filling.WAITING_MAX, "rejects",
         "Reads that wait for a fill at one node.", lambda fills: fills.waiting, filling.FillCoordinator,
+    ),
+    FixedLimit(
+        "node_renewals_max", renewals.OPEN_MAX, "rejects",
+        "Open renewals of fill leases at one node.", lambda renewals: renewals.count, renewals.Renewals,
     ),
     FixedLimit(
         "node_watchers_max", change_feed.WATCHERS_MAX, "rejects", "Watchers at one node.", len, change_feed.Changes

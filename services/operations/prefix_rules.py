@@ -59,7 +59,7 @@ _NAMES: dict[str, Read] = {
     **_rules(_nothing, "lock.list queue.list queue.schedules cache.lines queue.cancel_move"),
     **_rules(_nothing, "cache.largest cache.slowlog"),
     **_rules(_lock, "lock.acquire lock.release lock.renew lock.force_release lock.validate lock.status lock.graph"),
-    "lock.history": _lock,
+    **_rules(_lock, "lock.history lock.watch"),
     "lock.acquire_many": lambda body: (name for each in body.locks for name in _lock(each)),
     **_rules(_queue, "queue.enq queue.push queue.deq queue.consume queue.pop queue.stats queue.moves"),
     **_rules(_queue, "queue.redrive queue.purge queue.delete queue.sweeps queue.history"),
@@ -77,7 +77,7 @@ _NAMES: dict[str, Read] = {
 
 #: The cache keys that an operation names.
 _KEYS: dict[str, Read] = {
-    **_rules(_key, "cache.put cache.get cache.read cache.delete cache.incr cache.line cache.elements"),
+    **_rules(_key, "cache.put cache.get cache.read cache.renew cache.delete cache.incr cache.line cache.elements"),
     "cache.mget": lambda body: body.keys,
     "cache.mput": lambda body: (item.key for item in body.items),
     "cache.commit": lambda body: (*(item.key for item in body.items), *body.delete, *body.if_versions),

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, tzinfo
 from typing import Any
 
+from mufakat._caching.renewing import Renewal
 from mufakat._threads import Threads
 from mufakat._working.loop_watch import LoopWatch
 
@@ -83,6 +84,7 @@ def threads_of(world: World) -> Iterator[None]:
             pools.enter_context(replaced(pool, submit=_switch_by_loop(world.loop, submit_there, pool.submit)))
         start_thread = _switch_by_loop(world.loop, lambda _: None, LoopWatch.start_thread)
         pools.enter_context(replaced(LoopWatch, start_thread=start_thread))
+        pools.enter_context(replaced(Renewal, watch=_switch_by_loop(world.loop, lambda _: None, Renewal.watch)))
         yield
 
 

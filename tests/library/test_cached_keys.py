@@ -21,7 +21,7 @@ def price(a: Any, b: Any = 2) -> None:
 
 
 def key_of(template: str, *args: Any, function: Any = price, prefix: str = "") -> str | None:
-    key = KeyTemplate(function, template, prefix=prefix).key_of(args, {})
+    key = KeyTemplate(function, template, (), prefix=prefix).key_of(args, {})
     return None if key is None else key.name
 
 
@@ -129,7 +129,7 @@ def test_function_of_a_script_is_named_after_the_file(tmp_path):
     (tmp_path / "shop.py").write_text(
         "from mufakat._caching.key_templates import KeyTemplate\n"
         "def load(a): ...\n"
-        "print(KeyTemplate(load, '{a}', prefix='').key_of((7,), {}).name)\n"
+        "print(KeyTemplate(load, '{a}', (), prefix='').key_of((7,), {}).name)\n"
     )
 
     assert "shop.load(int:'7')\n" == subprocess.check_output([sys.executable, tmp_path / "shop.py"], text=True)
@@ -143,6 +143,6 @@ def test_two_functions_that_share_a_chosen_template_without_a_word_cause_a_warni
 ):
     def weight(a: int, b: int) -> None: ...
 
-    _alive = [KeyTemplate(function, template, prefix=prefix) for function in (price, price, weight)]
+    _alive = [KeyTemplate(function, template, (), prefix=prefix) for function in (price, price, weight)]
 
     assert warnings == caplog.text.count("weight share their cached values")

@@ -147,7 +147,7 @@ async def test_cache_hit_and_miss_return_the_same_type(mk, key):
 
     assert [await annotated(), await annotated()] == [{1: User("Arya")}] * 2
     assert [await bare(), await bare()] == [{"1": {"name": "Arya"}}] * 2
-    assert [await unknown(), await unknown()] == [{"name": "Arya"}] * 2
+    assert [await unknown(), await unknown()] == [User("Arya")] * 2
     assert [await given(), await given()] == [User("Arya")] * 2
     assert [await cache.get_or_set("awaited", awaited) for _ in range(2)] == [User("Arya")] * 2
     assert [await cache.get_or_set("typed", lambda _: asyncio.sleep(0, {"name": "A"}), type=User)] == [User("A")]

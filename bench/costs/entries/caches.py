@@ -22,6 +22,7 @@ from mufakat_server.services.cache.replicated.commands import (
     Put,
     PutItem,
     PutMany,
+    RenewLeases,
     ReturnLeases,
     SetClocks,
     SetEviction,
@@ -117,14 +118,15 @@ def invalidate() -> Ready:
     return Ready(full(COUNTED_MAX, tag="tag"), (Invalidate("tag", exact=True),))
 
 
-def give_back() -> Ready:
+def change_leases(*, renews: bool) -> Ready:
     group = Group(CacheMachine)
     leases = []
     for number in range(CANCELLED_PER_ENTRY_MAX):
         key = f"absent-{number}"
         told = group.apply(Fill(key, "n1", MINUTE_MS, "boot", ""))["lease"]
         leases.append((key, told, told))
-    return Ready(group, (ReturnLeases(tuple(leases)),))
+    renewal = RenewLeases(tuple(each[:2] for each in leases), 2_000)
+    return Ready(group, (renewal if renews else ReturnLeases(tuple(leases)),))
 
 
 def changes() -> tuple[Change, ...]:
@@ -204,7 +206,8 @@ CASES = (
     Case("key events where lines are swept", (SetKeyEvents,), partial(sweep, SetKeyEvents("gE")), is_slow=True),
     Case("10,000 lines have expired, 10,000 leases have ended", (), sweep, is_slow=True),
     Case("invalidate a tag and count its lines", (Invalidate,), invalidate),
-    Case("give 500 leases back", (ReturnLeases,), give_back),
+    Case("give 500 leases back", (ReturnLeases,), partial(change_leases, renews=False)),
+    Case("shorten 500 leases", (RenewLeases,), partial(change_leases, renews=True)),
     Case("load large scripts in the place of 16,000 small ones", (ConditionalWrite,), load_scripts),
     Case("change a large collection in as many places as allowed", (ConditionalWrite,), scatter),
     Case("commit as many keys as a batch may write", (ConditionalWrite,), write_most, allowance=2),

@@ -10,7 +10,7 @@
 
 from ._working.run import current_message
 from .backoff import Backoff
-from .caches import Cache, Change
+from .caches import Cache, Change, Versioned
 from .client import Client, connect
 from .errors import (
     AlreadyDone,
@@ -25,7 +25,7 @@ from .errors import (
     Unavailable,
     VersionMismatch,
 )
-from .locks import Held, Leadership, Lock
+from .locks import Held, Leadership, Lock, LockHolder
 from .messages import Draft, Message
 from .moves import Move
 from .queue_admin import DeadLetter, DeadLetters
@@ -47,6 +47,7 @@ __all__ = [
     "Held",
     "Leadership",
     "Lock",
+    "LockHolder",
     "LockLost",
     "LockTimeout",
     "Message",
@@ -59,6 +60,7 @@ __all__ = [
     "Schedule",
     "Unavailable",
     "VersionMismatch",
+    "Versioned",
     "Worker",
     "connect",
     "current_message",

@@ -24,9 +24,8 @@ from ._connection.link import OnLost, ParseFloat
 from ._connection.nodes import Nodes
 from ._handler import Handler
 from ._isolation import Isolation
+from ._owners import Owners
 from ._tasks import Background
-from ._threads import THREAD
-from .errors import Deadlock
 
 #: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.
 TIMEOUT_SECONDS = 10.0
@@ -39,53 +38,6 @@ PROBE_KEY = "mufakat:look"
 PROBE_TTL_SECONDS = 1.0
 #: When the event loop shuts down, async generators get this many loop iterations to start their last requests.
 SHUTDOWN_ITERATIONS = 5
-
-
-class Owners:
-    """Assigns lock owner names to tasks, or to threads in the sync client.
-
-    A task keeps its name while it holds any lock, so that the cluster can detect deadlocks. There is one exception.
-    A task gets a new name if it releases a lock and requests it again before the cluster has confirmed the release.
-    With the old name, a delayed release could free the lock that the task has just acquired again.
-    """
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._numbers = 0
-        #: Maps each task or thread to (owner name, held, asked). `held` is the locks that it holds or waits for.
-        #: `asked` is the locks that it has requested under this name and whose release is not confirmed yet.
-        self._callers: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
-
-    def begin(self, asker: object, keys: Sequence[str]) -> str:
-        """Records the request and returns the owner name. Raises `Deadlock` if the task or thread `asker`
-        already holds one of the locks."""
-        owner, held, asked = self._callers.get(asker, ("", set[str](), set[str]()))
-        for key in keys:
-            if key in held:
-                raise Deadlock(f"You already hold `{key}`, so waiting would deadlock.", reason="deadlock")
-        if not held or not asked.isdisjoint(keys):
-            self._numbers += 1
-            owner, asked = f"{self._name}-{self._numbers}", set[str]()
-        held.update(keys)
-        asked.update(keys)
-        self._callers[asker] = owner, held, asked
-        return owner
-
-    def end(self, asker: object, key: str) -> None:
-        """Records that `asker` no longer holds the lock or waits for it."""
-        if asker in self._callers:
-            self._callers[asker][1].discard(key)
-
-    def on_free(self, asker: object, key: str, owner: str) -> None:
-        """Records the cluster's confirmation that `owner` neither holds the lock nor waits for it."""
-        name, _, asked = self._callers.get(asker, ("", set[str](), set[str]()))
-        if name == owner:
-            asked.discard(key)
-
-
-def asker() -> object:
-    """Returns the calling thread for the sync client, otherwise the current task."""
-    return THREAD.get() or asyncio.current_task()
 
 
 class Holder:

@@ -1,6 +1,7 @@
 """Encodes values as JSON, and rejects NaN and infinity.
 
 msgspec writes these numbers as `null`, which silently changes the value. All requests are therefore encoded here.
+A pydantic model is encoded as its fields. pydantic is not imported, because it is not a required dependency.
 """
 
 from __future__ import annotations
@@ -23,6 +24,22 @@ class NotFinite(ValueError):
     """A value contains NaN or infinity."""
 
 
+def is_model(kind: Any) -> bool:
+    """Returns True if `kind` is the class of a pydantic model."""
+    return isinstance(kind, type) and hasattr(kind, "model_validate_json")
+
+
+def _fields_of(model: Any) -> Any:
+    if not is_model(type(model)):
+        raise TypeError(f"Encoding objects of type {type(model).__name__} is unsupported")
+    # In JSON mode, pydantic would replace NaN with null.
+    check_finite(model.model_dump(round_trip=True))
+    return model.model_dump(mode="json", by_alias=True, round_trip=True)
+
+
+_as_json_with_models = msgspec.json.Encoder(enc_hook=_fields_of).encode
+
+
 def encode(value: Any) -> bytes:
     """Returns the value as JSON.
 
@@ -30,6 +47,14 @@ def encode(value: Any) -> bytes:
         NotFinite: the value contains NaN or infinity.
         TypeError: the value has a type that JSON cannot represent.
     """
+    data = _as_json_with_models(value)
+    if b"null" in data:
+        check_finite(value)
+    return data
+
+
+def encode_without_models(value: Any) -> bytes:
+    """Like `encode`, but raises `TypeError` for a pydantic model."""
     data = _as_json(value)
     if b"null" in data:
         check_finite(value)

@@ -1,30 +1,34 @@
 """A thread pool for blocking worker functions, and the event loop thread of `mufakat.sync`.
 
 All threads are daemon threads, so they never delay the exit of the process. `ThreadPoolExecutor` is not used
-because Python always joins its threads at exit.
+because Python always joins its threads at exit. Under gevent, the event loop has a system thread, and the worker
+functions run in greenlets of the caller's thread.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import queue
 import sys
+from _thread import RLock
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, wait
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from queue import Empty, SimpleQueue
-from selectors import DefaultSelector
-from threading import RLock, Semaphore, Thread, current_thread
+from threading import Semaphore, Thread
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from ._system_threads import Hub, fulfil, has_greenlets, original, shared_future, start_thread
 from .errors import Unavailable
 
 Result = TypeVar("Result")
 
-#: The thread that called the sync client. The call runs in the event loop thread, and looks up its caller here.
-THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
+#: Under gevent: the hub of the thread that called the sync client.
+_HUB: ContextVar[Hub | None] = ContextVar("mufakat_hub", default=None)
 
 OWN_THREAD_ERROR = (
     "A blocking call in the sync client's own thread would deadlock. Write the worker without `async`, so that it "
@@ -47,7 +51,11 @@ class Threads:
         self._work: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
 
     def submit(self, function: Callable[[], Result]) -> Future[Result]:
-        future = Future[Result]()
+        future: Future[Result] = shared_future()
+        if (hub := _HUB.get()) is not None:
+            # The function may use the program's sockets, which work only in the thread of their hub.
+            hub.spawn(fulfil, future, function)
+            return future
         self._work.put((future, function))
         if not self._idle.acquire(blocking=False) and self._count < self._count_max:
             self._count += 1
@@ -61,14 +69,9 @@ class Threads:
 
     def _thread_main(self) -> None:
         while (work := self._work.get()) is not None:
-            future, function = work
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(function())
-                except BaseException as error:
-                    future.set_exception(error)
-            # Drop the references, so that the finished work can be garbage-collected while this thread is idle.
-            del work, future, function
+            fulfil(*work)
+            # Drop the reference, so that the finished work can be garbage-collected while this thread is idle.
+            del work
             self._idle.release()
 
 
@@ -80,13 +83,13 @@ class Portal:
         _portals.add(self)
 
     def _prepare(self) -> None:
-        self._selector = DefaultSelector()
+        self._selector = original("selectors", "DefaultSelector")()
         self._loop = asyncio.SelectorEventLoop(self._selector)
         self._loop.set_exception_handler(_log_loop_error)
-        #: The first call starts the thread.
-        self._thread: Thread | None = None
+        #: Waits for the end of the thread. The first call starts the thread.
+        self._join: Callable[[], object] | None = None
         self.is_stopped: bool = False
-        #: Guards `_thread` and `is_stopped`. Reentrant, because a finalizer may start a coroutine while it is held.
+        #: Guards `_join` and `is_stopped`. Reentrant, because a finalizer may start a coroutine while it is held.
         self._lock = RLock()
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
@@ -96,33 +99,34 @@ class Portal:
             Unavailable: the portal was stopped.
             RuntimeError: the caller is the event loop thread, which would deadlock.
         """
-        if current_thread() is self._thread:
+        if self._is_own_thread():
             work.close()
             raise RuntimeError(OWN_THREAD_ERROR)
         return self._wait(self.begin(work))
 
     def run_with(
         self,
-        work: Callable[[Callable[[str], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
-        function: Callable[[str], Result],
+        work: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
+        function: Callable[[], Result],
     ) -> Result:
         """Like `run`, but the coroutine can have the blocking `function` run in the caller's thread. To allow that,
         `work` receives an async wrapper of `function`. An error in `function` cancels the coroutine."""
-        if current_thread() is self._thread:
+        if self._is_own_thread():
             raise RuntimeError(OWN_THREAD_ERROR)
-        asked: SimpleQueue[tuple[str, asyncio.Future[Result]] | None] = SimpleQueue()
+        # gevent may have replaced this class since the import.
+        asked: SimpleQueue[asyncio.Future[Result] | None] = queue.SimpleQueue()
+        ask = partial(Hub().spawn, asked.put) if has_greenlets() else asked.put
 
-        async def call(argument: str) -> Result:
+        async def call() -> Result:
             answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
-            asked.put((argument, answer))
+            ask(answer)
             return await answer
 
         future = self.begin(work(call))
         future.add_done_callback(lambda _: asked.put(None))
         try:
-            while (each := _next(asked)) is not None:
-                argument, answer = each
-                result = function(argument)
+            while (answer := _next(asked)) is not None:
+                result = function()
                 # RuntimeError means that the event loop is closed. `future` is then done, which ends this `while`.
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(_settle, answer, result)
@@ -133,18 +137,21 @@ class Portal:
 
     def begin(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Starts the coroutine without waiting for it. Raises `Unavailable` if the portal was stopped."""
-        before = THREAD.set(current_thread())
+        hub = Hub() if has_greenlets() and not self._is_own_thread() else None
+        before = _HUB.set(hub)
         try:
             with self._lock:
                 if self.is_stopped:
                     work.close()
                     raise Unavailable("The client was closed.")
-                if self._thread is None:
-                    self._thread = Thread(target=self._thread_main, name="mufakat", daemon=True)
-                    self._thread.start()
-                return asyncio.run_coroutine_threadsafe(work, self._loop)
+                if self._join is None:
+                    self._join = start_thread(self._thread_main, "mufakat")
+                return (asyncio.run_coroutine_threadsafe if hub is None else hub.run)(work, self._loop)
         finally:
-            THREAD.reset(before)
+            _HUB.reset(before)
+
+    def _is_own_thread(self) -> bool:
+        return asyncio._get_running_loop() is self._loop
 
     def each(self, items: AsyncGenerator[Result, None]) -> Iterator[Result]:
         """Iterates over an async generator from synchronous code."""
@@ -167,11 +174,13 @@ class Portal:
         """Cancels all running coroutines and rejects new ones."""
         with self._lock:
             self.is_stopped = True
-        if self._thread is None:
+        if self._join is None:
             self._loop.close()
-        elif self._thread.is_alive():
+            return
+        # RuntimeError means that the thread has already closed the loop.
+        with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
+        self._join()
 
     def on_forked(self) -> None:
         if self.is_stopped:
@@ -228,11 +237,11 @@ def _log_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) ->
         loop.default_exception_handler(context)
 
 
-def _next(queue: SimpleQueue[Result]) -> Result:
-    """Like `queue.get()`, but Ctrl-C can interrupt it on every platform."""
+def _next(items: SimpleQueue[Result]) -> Result:
+    """Like `items.get()`, but Ctrl-C can interrupt it on every platform."""
     while True:
         with suppress(Empty):
-            return queue.get(timeout=WAKEUP_SECONDS)
+            return items.get(timeout=WAKEUP_SECONDS)
 
 
 def _settle(answer: asyncio.Future[Result], result: Result) -> None:

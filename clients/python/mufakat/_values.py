@@ -1,20 +1,16 @@
-"""Converts between application values and their JSON form.
-
-The result of a cached function is converted to JSON and back, so that a cache miss returns the same form as a hit.
-"""
+"""Converts between application values and their JSON form."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from _thread import RLock
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from threading import Lock
-from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
-from weakref import WeakKeyDictionary
+from typing import Any
 
 import msgspec
 
-from ._encoding import NotFinite, decoded_with_non_finite, encode
+from ._encoding import encode, is_model
 
 #: Maximum number of values and of bytes in one request.
 BATCH_MAX = 1_000
@@ -32,34 +28,17 @@ def as_type(value: Any, type: Any) -> Any:
         with suppress(TypeError):
             _analyze.__wrapped__(type)
     # JSON object keys are always strings. `str_keys` converts them to the declared key type, such as `int`.
-    return msgspec.convert(value, type, str_keys=True)
+    return msgspec.convert(value, type, str_keys=True, dec_hook=_as_model)
 
 
-class Computed(NamedTuple):
-    """The result of a cached function."""
-
-    #: The value to return to the caller.
-    value: Any
-    #: The value as JSON, or the error that prevents storing it.
-    encoded: bytes | Exception
+def _as_model(kind: Any, value: Any) -> Any:
+    """Converts a value to a pydantic model. For any other class, msgspec then reports the mismatch."""
+    # A strict model accepts a date as a string only from JSON.
+    return kind.model_validate_json(encode(value)) if is_model(kind) else value
 
 
-def computed(result: Any, type: Any) -> Computed:
-    """Converts the result of a cached function to the form that a cache hit would have, as far as JSON allows.
-
-    Raises:
-        msgspec.ValidationError: the result does not match the type.
-    """
-    try:
-        encoded = encode(result)
-    except NotFinite as error:
-        return Computed(as_type(decoded_with_non_finite(result), type), error)
-    except (TypeError, ValueError, RecursionError) as error:
-        return Computed(result, error)
-    return Computed(as_type(msgspec.json.decode(encoded), type), encoded)
-
-
-_analysis_lock = Lock()
+#: gevent does not replace this class, whose objects then work across system threads.
+_analysis_lock = RLock()
 
 
 @lru_cache(1_000)
@@ -67,37 +46,6 @@ def _analyze(type: Any) -> None:
     """Makes msgspec analyze a type, under a lock. msgspec can crash if two threads analyze a new type at once."""
     with _analysis_lock:
         msgspec.json.Decoder(type)
-
-
-#: Caches the return type of each function, because reading annotations is slow compared with a call.
-_returned: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
-
-
-def returned_by(function: Callable[..., Any]) -> Any:
-    """Returns the annotated result type of a sync or async function, or `Any` if JSON cannot be converted to it."""
-    # Ignore errors, because a callable object may lack the attributes of a function.
-    with suppress(Exception):
-        # Each attribute access creates a new bound method, so use the underlying function as the cache key.
-        function = getattr(function, "__func__", function)
-        if "return" in function.__annotations__:
-            returned = _returned.get(function)
-            if returned is None:
-                returned = _returned[function] = _read(function)
-            return returned
-    return Any
-
-
-def _read(function: Callable[..., Any]) -> Any:
-    try:
-        returned = get_type_hints(function, include_extras=True)["return"]
-        if get_origin(returned) in (Awaitable, Coroutine):
-            returned = get_args(returned)[-1]
-        # Raises if JSON cannot be converted to this type.
-        msgspec.json.schema(returned)
-        return returned
-    except Exception:
-        # An annotation can be any expression, and may use names that are imported only for type checkers.
-        return Any
 
 
 def batches(payloads: Iterable[Any]) -> Iterator[list[msgspec.Raw]]:

@@ -6,27 +6,56 @@ import asyncio
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from ._arguments import seconds, several, text
+from ._caching.cached_call import CachedCall, note_write
+from ._caching.filling import LEASE_SECONDS_MAX as LEASE_SECONDS_MAX
 from ._caching.filling import Filling
 from ._caching.key_templates import CallKey, KeyTemplate
-from ._caching.source_keys import note_write, running
+from ._caching.renewing import LEASE_SECONDS as LEASE_SECONDS
+from ._caching.results import ResultType, result_type_of
 from ._client_base import ClientBase
 from ._connection.subscription import Subscription
-from ._values import as_type, batches, computed, returned_by
+from ._values import as_type, batches
 
-#: Default duration of a *fill lease*: how long one caller may compute a missing value before the next caller may try.
-LEASE_SECONDS = 30.0
-#: The longest fill lease that the cluster grants.
-LEASE_SECONDS_MAX = 300.0
 #: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000
 #: Maximum number of concurrent deletions.
 DELETED_TOGETHER_MAX = 100
 
 Value = TypeVar("Value")
+Result = TypeVar("Result", covariant=True)
+Deleted = TypeVar("Deleted", covariant=True)
 Arguments = ParamSpec("Arguments")
+Rest = ParamSpec("Rest")
+
+
+class Versioned(NamedTuple, Generic[Value]):
+    """A value with its version, returned by `Cache.get_versioned`. An absent key has None and the version 0."""
+
+    value: Value
+    version: int
+
+
+class CachedFunction(Protocol[Arguments, Result, Deleted]):
+    """The type of a function with the decorator `Cache.cached`."""
+
+    __name__: str
+    __qualname__: str
+
+    def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Result: ...
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Self: ...
+
+    @overload
+    def __get__(
+        self: CachedFunction[Concatenate[Any, Rest], Result, Deleted], instance: object, owner: type | None = None, /
+    ) -> CachedFunction[Rest, Result, Deleted]: ...
+
+    def invalidate(self, *args: Any, **options: Any) -> Deleted:
+        """Deletes the cached result for these arguments. Returns False if there was none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +102,19 @@ class Cache:
         answer = await self._ask("cache.get", {"key": self._name(key)}, changes=False)
         return as_type(answer["val"], type) if answer["hit"] else None
 
+    @overload
+    async def get_versioned(self, key: str) -> Versioned[Any]: ...
+
+    @overload
+    async def get_versioned(self, key: str, *, type: type[Value]) -> Versioned[Value | None]: ...
+
+    async def get_versioned(self, key: str, *, type: Any = Any) -> Versioned[Any]:
+        """Like `get`, but returns the value and its version, for `if_version`. An absent key has the version 0."""
+        answer = await self._ask("cache.get", {"key": self._name(key)}, changes=False)
+        if not answer["hit"]:
+            return Versioned(None, 0)
+        return Versioned(as_type(answer["val"], type), int(answer["version"]))
+
     async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Returns the keys that exist and their values. Each value is current, but the result is not a snapshot."""
         wanted = [self._name(key) for key in several(keys, "keys")]
@@ -94,7 +136,7 @@ class Cache:
         """Writes a value. After this call returns, no node serves the previous value.
 
         Args:
-            value: any JSON-serializable value, including dataclasses, dates and `msgspec.Struct`.
+            value: any JSON-serializable value, including dataclasses, dates, `msgspec.Struct` and pydantic models.
             ttl: seconds until the value expires.
             tags: labels for deleting many values at once with `invalidate`.
             if_version: write only if the key has this version. 0 means that the key must be absent.
@@ -163,9 +205,18 @@ class Cache:
         more = {} if if_version is None else {"if_version": if_version}
         return bool((await self._ask("cache.delete", {"key": self._name(key), **more}))["deleted"])
 
-    async def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
-        """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
+    async def incr(
+        self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None
+    ) -> int:
+        """Adds `by` to a counter and returns the new value. An absent key counts as 0.
+
+        Args:
+            ttl: seconds until the counter expires. Each call starts this time again.
+            initial_ttl: like `ttl`, but applies only if this call creates the counter.
+        """
         body = {"key": self._written(key), "by": by, **_option_fields(ttl, ())}
+        if initial_ttl is not None:
+            body["initial_ttl"] = seconds(initial_ttl, "initial_ttl", above=True)
         return int((await self._ask("cache.incr", body))["value"])
 
     async def invalidate(self, tag: str) -> int:
@@ -180,12 +231,13 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
         type: Any = Any,
-        lease: float = LEASE_SECONDS,
+        lease: float | None = None,
         required: bool = False,
     ) -> Value:
         """Returns the cached value. On a miss, awaits `load(key)` and caches the result.
 
-        Only one caller across all processes computes the value, and the others wait for it.
+        Only one caller across all processes computes the value, and the others wait for it. If that fails twice,
+        each waiting caller computes its own value.
 
         If the cache is unavailable, `load` is called within a second and its result is not cached. Later calls skip
         the cache until a background probe shows that it is available again.
@@ -193,8 +245,8 @@ class Cache:
         Args:
             type: the type to convert the value to, such as a dataclass. The default is the return annotation of
                 `load`. Without an annotation, the value is returned as decoded JSON.
-            lease: seconds that `load` may take, up to 300. After that, the next caller may compute the value. If
-                `load` finishes too late, its result is returned but not cached, because it may be stale.
+            lease: seconds that `load` may take, by default and at most 300. After that, the next caller may compute
+                the value. A late result is returned but not cached, because it may be stale.
             required: raise an error if the cache is unavailable or rejects the value.
 
         Raises:
@@ -202,31 +254,18 @@ class Cache:
             msgspec.ValidationError: the result of `load` does not match the type.
             MufakatError: only with `required`; see `errors`.
         """
-        kind = returned_by(load) if type is Any else type
-        return await self._get_or_set(CallKey(key), load, kind, ttl=ttl, tags=tags, lease=lease, required=required)
+        call = self._call_of(CallKey(key, tags), result_type_of(load, type), ttl, lease, required)
+        with call:
+            return await self._fill(call, lambda: load(key))
 
-    async def _get_or_set(
-        self,
-        key: CallKey,
-        load: Callable[[str], Awaitable[Value]],
-        kind: Any,
-        *,
-        ttl: float | None,
-        tags: Sequence[str],
-        lease: float,
-        required: bool,
-    ) -> Value:
-        filling = Filling(
-            self._client,
-            self._name(key.name),
-            lambda: load(key.name),
-            kind,
-            lease=seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX),
-            put_fields=_option_fields(ttl, tags),
-            required=required,
-            source=key.source,
-        )
-        return await filling.value()
+    def _call_of(
+        self, key: CallKey, result: ResultType, ttl: float | None, lease: float | None, required: bool
+    ) -> CachedCall:
+        fields = _option_fields(ttl, key.tags)
+        return CachedCall(self._name(key.name), result, fields, _lease_of(lease), required, key.source)
+
+    async def _fill(self, call: CachedCall, load: Callable[[], Awaitable[Value]]) -> Value:
+        return await Filling(self._client, call, load).value()
 
     def cached(
         self,
@@ -235,13 +274,17 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
         type: Any = Any,
-        lease: float = LEASE_SECONDS,
+        lease: float | None = None,
         required: bool = False,
-    ) -> Callable[[Callable[Arguments, Awaitable[Value]]], Callable[Arguments, Awaitable[Value]]]:
+    ) -> Callable[
+        [Callable[Arguments, Awaitable[Value]]], CachedFunction[Arguments, Awaitable[Value], Awaitable[bool]]
+    ]:
         """Returns a decorator that caches the results of an async function::
 
             @cache.cached(key="user:{id}", ttl=60)
             async def load_user(id: int) -> dict[str, Any]: ...
+
+        `await load_user.invalidate(7)` deletes one result. It needs only the arguments that `key` names.
 
         Args:
             key: a `str.format` template for the cache key, filled with the function's arguments. "user:{id}" gives
@@ -249,6 +292,7 @@ class Cache:
                 it would get the same key as `id=None`. A template with only placeholders, such as "{id}", works
                 differently if the cache has no prefix: each function and argument type then has its own value.
                 Deleting or writing the key "7" invalidates all of them.
+            tags: labels for `invalidate`. Placeholders are filled as in `key`.
             type: the type to convert the value to, such as a dataclass. The default is the function's return
                 annotation. Without an annotation, the value is returned as decoded JSON.
             lease: seconds that the function may take; see `get_or_set`.
@@ -258,21 +302,25 @@ class Cache:
             ValueError: `key` names an argument that the function does not have.
         """
         check_kept(ttl, tags, lease)
-        how: dict[str, Any] = {"ttl": ttl, "tags": tags, "lease": lease, "required": required}
 
-        def decorate(function: Callable[Arguments, Awaitable[Value]]) -> Callable[Arguments, Awaitable[Value]]:
-            template = KeyTemplate(function, key, prefix=self._prefix)
+        def decorate(function: Callable[..., Awaitable[Any]]) -> Any:
+            template = KeyTemplate(function, key, tags or (), prefix=self._prefix)
 
             @functools.wraps(function)
-            async def call(*args: Arguments.args, **options: Arguments.kwargs) -> Value:
-                kind = returned_by(function) if type is Any else type
-                name = template.key_of(args, options)
+            async def cached_function(*args: Any, **options: Any) -> Any:
+                result, name = result_type_of(function, type), template.key_of(args, options)
                 if name is None:
-                    return cast(Value, computed(await function(*args, **options), kind).value)
-                with running(name.source):
-                    return await self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
+                    return result.computed(await function(*args, **options)).value
+                call = self._call_of(name, result, ttl, lease, required)
+                with call:
+                    return await self._fill(call, lambda: function(*args, **options))
 
-            return call
+            async def invalidate(*args: Any, **options: Any) -> bool:
+                name = template.name_of(args, options)
+                return name is not None and await self.delete(name)
+
+            cast(Any, cached_function).invalidate = invalidate
+            return cached_function
 
         return decorate
 
@@ -342,10 +390,14 @@ class _Watching:
         return self._what if self._position is None else {**self._what, "since": self._position}
 
 
-def check_kept(ttl: float | None, tags: Sequence[str], lease: float) -> None:
+def check_kept(ttl: float | None, tags: Sequence[str], lease: float | None) -> None:
     """Validates the options of `cached`. Raises `TypeError` or `ValueError`."""
     _option_fields(ttl, tags)
-    seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX)
+    _lease_of(lease)
+
+
+def _lease_of(lease: float | None) -> float | None:
+    return None if lease is None else seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX)
 
 
 def _option_fields(ttl: float | None, tags: Sequence[str]) -> dict[str, Any]:

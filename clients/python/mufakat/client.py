@@ -39,6 +39,7 @@ class Client(ClientBase):
         period: str | None = None,
         slots: int | None = None,
         take: int = 1,
+        value: str = "",
     ) -> Lock:
         """Returns a lock for use in an `async with`.
 
@@ -47,15 +48,17 @@ class Client(ClientBase):
             wait: seconds to wait for the lock, or None to wait without a limit.
             shared: hold the lock together with other shared holders.
             period: a label such as `2026-12-20`, for work that must run once per period. Once an `async with` block
-                has ended without an error, acquiring the lock with the same label raises `AlreadyDone`.
+                has ended without an error, acquiring the lock with the same label raises `AlreadyDone`. With
+                `shared` or `slots`, all holders that have started by then do the work.
             slots: use the lock as a semaphore with this many slots. All holders must pass the same number. A caller
                 with a different number waits until all current holders have released the lock.
             take: the number of slots to acquire atomically.
+            value: text that other clients see in `Lock.watch`, such as the address of a leader. At most 4 KiB.
 
         Raises:
             ValueError: `ttl` is not positive and finite, or `take` exceeds `slots`.
         """
-        return Lock(self, key, ttl=ttl, wait=wait, shared=shared, period=period, slots=slots, take=take)
+        return Lock(self, key, ttl=ttl, wait=wait, shared=shared, period=period, slots=slots, take=take, value=value)
 
     def locks(self, *keys: str, ttl: float = 30.0, wait: float | None = 10.0, shared: bool = False) -> Lock:
         """Returns several locks that an `async with` acquires atomically.

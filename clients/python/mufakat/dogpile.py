@@ -181,6 +181,13 @@ class _Mutex(CacheMutex):
     def acquire(self, wait: bool = True) -> bool:
         """Acquires the lock. Also returns True during an outage, so that the caller computes the value."""
         begun = _Computing(self._name, current_thread(), os.getpid())
+        running = [each for each in tuple(self._computing) if each.name == self._name and each.process == os.getpid()]
+        if running and not wait:
+            return False
+        if any(each.thread is begun.thread for each in running):
+            # The function may have called itself, so it must not wait for its own lock.
+            self._computing.append(begun)
+            return True
         try:
             self._portal.run(self._begin(begun, wait))
         except LockTimeout:
@@ -200,7 +207,7 @@ class _Mutex(CacheMutex):
         """Releases the lock if it was granted. A forked child leaves the release to its parent."""
         begun = [each for each in tuple(self._computing) if each.name == self._name]
         assert begun, "the mutex was acquired"
-        ended = next((each for each in begun if each.thread is current_thread()), begun[0])
+        ended = next((each for each in reversed(begun) if each.thread is current_thread()), begun[0])
         self._computing.remove(ended)
         if ended.held is not None and ended.process == os.getpid():
             with suppress(Unavailable):
@@ -223,7 +230,7 @@ class _Mutex(CacheMutex):
         try:
             # Check for an outage first. A slow `acquire` would not prove one, because the lock may just be taken.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
-            lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
+            lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0).separate()
             begun.held = await client.lock_breaker.run(lock.acquire())
         except LockTimeout:
             raise

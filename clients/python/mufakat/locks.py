@@ -14,15 +14,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextvars import ContextVar
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
+from copy import copy
+from functools import partial
 from math import ceil
 from types import MappingProxyType, TracebackType
 from typing import Any, TypeVar
 
 from ._arguments import seconds, text
-from ._client_base import ClientBase, Holder, asker
+from ._client_base import ClientBase, Holder
 from ._connection.calls import now_s
+from ._locking.blocks import Blocks, generator_frame, unknown_block
+from ._locking.waiting import wait_for_lock
+from ._locking.watching import LockHolder as LockHolder
+from ._locking.watching import watch_holders
+from ._owners import Caller
 from ._tasks import Body
 from .backoff import BETWEEN_CALLS
 from .errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
@@ -44,12 +50,6 @@ ASKED_AT_ONCE = 2
 RELEASE_SECONDS = 2.0
 #: Event loop iterations that a closing async generator needs to release its lock.
 TURNS_TO_CLOSE = 2
-#: Maximum `wait` of one request. Longer waits use several requests.
-WAIT_SECONDS_MAX = 3600.0
-
-#: The `id` of the task that last entered a lock's `async with`. If that block is in an abandoned async generator,
-#: Python exits it in a new task. The new task inherits this variable, and so finds the lock to release.
-_ENTERED_BY: ContextVar[int] = ContextVar("mufakat_entered_by", default=0)
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -85,8 +85,10 @@ class Held(Holder):
         asked_s: float,
         period: str | None,
         more: Mapping[str, int] = MappingProxyType({}),
+        asker: object = None,
     ) -> None:
-        """`more` has the tokens of the other keys that were acquired together with `key`."""
+        """`more` has the tokens of the other keys that were acquired together with `key`. `asker` is the task or
+        the caller (`_owners`) that owns the lock."""
         self.tokens: dict[str, int] = {key: token, **more}
         self.key: str = ", ".join(self.tokens)
         self.token: int = token
@@ -95,7 +97,7 @@ class Held(Holder):
         self._ttl = ttl
         self._period = period
         self._loop = asyncio.get_running_loop()
-        self._asker = asker()
+        self._asker = asker or asyncio.current_task()
         self._body: Body | None = None
         self._lost = asyncio.Event()
         self._is_released = False
@@ -178,7 +180,7 @@ class Held(Holder):
 
     def on_closed(self) -> None:
         """Marks the lock as lost and releases it, because a closed client cannot renew it."""
-        if self._asker is asker():
+        if self._body is not None and self._body.is_current_task:
             # The task that holds the lock is closing the client. Do not cancel it: it gets `LockLost` on exit.
             self._body = None
         self._on_lost()
@@ -269,6 +271,7 @@ class Lock:
         period: str | None = None,
         slots: int | None = None,
         take: int = 1,
+        value: str = "",
     ) -> None:
         if not 1 <= take <= (1 if slots is None else slots):
             raise ValueError(f"`take` is {take}, but must be from 1 to `slots`, which is {slots}.")
@@ -284,8 +287,9 @@ class Lock:
         self._mode: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
         if slots is not None:
             self._mode = {"slots": slots, "take": take}
-        #: The active `async with` blocks, by `id(task)`. Each value keeps its task alive, so the id stays unique.
-        self._entered: dict[int, tuple[Held, Body]] = {}
+        self._value = text(value, "value")
+        self._is_separate = False
+        self._blocks: Blocks[tuple[Held, Body]] = Blocks()
 
     async def acquire(self) -> Held:
         """Acquires the lock, and renews it until `Held.release` is called. A lost lock does not cancel the caller.
@@ -297,19 +301,42 @@ class Lock:
             Unavailable: no node could serve the request, or `ttl` is too short for the network latency.
             MufakatError: see `errors`.
         """
+        return await self._acquire_as(asyncio.current_task())
+
+    async def _acquire_as(self, asker: object) -> Held:
+        if self._is_separate:
+            asker = Caller()
         try:
-            owner = self._client.owners.begin(asker(), self.keys)
+            owner = self._client.owners.begin(asker, self.keys)
         except Deadlock:
             # An abandoned async generator of this task may hold the lock. Let Python close it, then try again.
             for _ in range(TURNS_TO_CLOSE):
                 await asyncio.sleep(0)
-            owner = self._client.owners.begin(asker(), self.keys)
+            owner = self._client.owners.begin(asker, self.keys)
         try:
-            return await self._acquire(owner)
+            return await self._acquire(asker, owner)
         except BaseException:
             for key in self.keys:
-                self._client.owners.end(asker(), key)
+                self._client.owners.end(asker, key)
             raise
+
+    def watch(self) -> AsyncGenerator[list[LockHolder], None]:
+        """Yields the current holders of the lock, and yields them again after each change. The list is empty while
+        the lock is free. The watch survives node failures, but then skips the changes that it has missed.
+
+        Raises:
+            ValueError: this object has several keys.
+        """
+        if len(self.keys) > 1:
+            raise ValueError("`watch` takes one lock; watch each key separately.")
+        return watch_holders(self._client, self.key)
+
+    def separate(self) -> Lock:
+        """Returns a copy of this lock for one request. Its holds belong to no task or thread, so one of those can
+        hold the lock for several requests. Their deadlocks are not detected."""
+        lock = self._copy()
+        lock._is_separate = True
+        return lock
 
     def lead(self) -> Leadership:
         """Returns a context manager for leader election. It waits for the lock without a time limit."""
@@ -319,48 +346,46 @@ class Lock:
         """Returns an exclusive copy of this lock that waits forever. Raises `ValueError` if the lock has `slots`."""
         if "slots" in self._mode:
             raise ValueError("`lead` requires an exclusive lock; omit `slots`.")
-        return Lock(self._client, *self.keys, ttl=self._ttl, wait=None, shared=False)
+        lock = self._copy()
+        lock._wait, lock._mode = None, {"mode": "exclusive"}
+        return lock
+
+    def _copy(self) -> Lock:
+        lock = copy(self)
+        lock._blocks = Blocks()
+        return lock
 
     async def __aenter__(self) -> Held:
+        generator = generator_frame()
         held = await self.acquire()
         body = Body()
         held.guard(body)
-        task = id(asyncio.current_task())
-        self._entered[task] = held, body
-        _ENTERED_BY.set(task)
+        self._blocks.enter((held, body), asyncio.current_task(), generator)
         return held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held, body = self._entered.pop(self._exiting_caller(error))
+        own, unused = self._blocks.exit(asyncio.current_task(), generator_frame())
+        for held, body in unused:
+            body.end(None)
+            self._client.background.start(held.release(), f"mufakat releases {self.key}")
+        if own is None:
+            raise unknown_block(self.key)
+        held, body = own
         is_stopped = body.end(error)
         was_held = await held.release(done=self.period is not None and error is None)
         if is_stopped or (not was_held and error is None):
             raise lost_error(self.key) from None
 
-    def _exiting_caller(self, error: BaseException | None) -> int:
-        """Returns the id of the task that entered the block which is now ending.
-
-        Usually that is the current task. But a test fixture or an abandoned async generator can be entered by one
-        task and exited by another.
-        """
-        own = id(asyncio.current_task())
-        if own in self._entered:
-            return own
-        if isinstance(error, GeneratorExit) and _ENTERED_BY.get() in self._entered:
-            return _ENTERED_BY.get()
-        left_behind = (task for task, (_, body) in self._entered.items() if body.has_task_ended)
-        return next(left_behind, next(iter(self._entered)))
-
-    async def _acquire(self, owner: str) -> Held:
+    async def _acquire(self, asker: object, owner: str) -> Held:
         until_s = None if self._wait is None else now_s() + self._wait
         attempt = 0
         was_granted = False
         try:
             while True:
                 for _ in range(ASKED_AT_ONCE):
-                    held = await self._ask(owner, until_s)
+                    held = await self._ask(asker, owner, until_s)
                     if held is not None:
                         return held
                     was_granted = True
@@ -374,7 +399,7 @@ class Lock:
                 self._client.background.start(self._give_up(owner), f"mufakat gives up {self.key}")
             raise
 
-    async def _ask(self, owner: str, until_s: float | None) -> Held | None:
+    async def _ask(self, asker: object, owner: str, until_s: float | None) -> Held | None:
         """Requests the lock and waits for it.
 
         Returns None if the grant arrived so late that much of the TTL may be used up. That happens after a long wait,
@@ -385,42 +410,41 @@ class Lock:
             AlreadyDone: the work of this period is already done.
             MufakatError: see `errors`.
         """
-        while True:
-            asked_s = now_s()
-            left_s = WAIT_SECONDS_MAX if until_s is None else max(until_s - asked_s, 0.0)
-            wait = min(left_s, WAIT_SECONDS_MAX)
-            body: dict[str, object] = {"client_id": owner, "ttl": self._ttl, "wait": wait}
-            operation = "lock.acquire"
-            if len(self.keys) > 1:
-                operation = "lock.acquire_many"
-                body["locks"] = [{"key": key, **self._mode} for key in self.keys]
-            else:
-                body |= {"key": self.key, **self._mode}
-            if self.period is not None:
-                body["period"] = self.period
-            # No idempotency key is needed: an owner that repeats a request keeps its lock or its place in the queue.
-            answer = await self._client.calls.ask(operation, body, changes=False, wait=wait)
-            if answer["ok"] and now_s() - asked_s <= self._ttl * RENEWED_SHARE:
-                rows = answer.get("locks") or [{"key": self.key, "token": answer["token"]}]
-                tokens = {str(row["key"]): int(row["token"]) for row in rows}
-                first = self.keys[0]
-                return Held(self._client, first, owner, self._ttl, tokens[first], asked_s, self.period, tokens)
-            if answer["ok"] or answer["reason"] == "not_held":
-                return None
-            if answer["reason"] == "done":
-                self._client.owners.on_free(asker(), self.key, owner)
-                raise AlreadyDone(f"`{self.key}` is already done for {self.period}.", reason="done")
-            if until_s is not None and left_s <= WAIT_SECONDS_MAX:
-                for key in self.keys:
-                    self._client.owners.on_free(asker(), key, owner)
-                holders = [str(holder["owner"]) for holder in answer.get("holders", ())]
-                by = f" by {', '.join(holders[:3])}" if holders else ""
-                advice = f" {answer['detail']}" if "detail" in answer else ""
-                raise LockTimeout(
-                    f"`{answer.get('key', self.key)}` is held{by}, and was not free within {self._wait:g} s.{advice}",
-                    reason=str(answer["reason"]),
-                    facts={name: value for name, value in answer.items() if name not in ("ok", "reason")},
-                )
+        answer, asked_s = await wait_for_lock(partial(self._request, owner), until_s, self.key)
+        if answer["ok"] and now_s() - asked_s <= self._ttl * RENEWED_SHARE:
+            rows = answer.get("locks") or [{"key": self.key, "token": answer["token"]}]
+            tokens = {str(row["key"]): int(row["token"]) for row in rows}
+            first = self.keys[0]
+            return Held(self._client, first, owner, self._ttl, tokens[first], asked_s, self.period, tokens, asker)
+        if answer["ok"] or answer["reason"] == "not_held":
+            return None
+        for key in self.keys:
+            self._client.owners.on_free(asker, key, owner)
+        if answer["reason"] == "done":
+            raise AlreadyDone(f"`{self.key}` is already done for {self.period}.", reason="done")
+        holders = [str(holder["owner"]) for holder in answer.get("holders", ())]
+        by = f" by {', '.join(holders[:3])}" if holders else ""
+        advice = f" {answer['detail']}" if "detail" in answer else ""
+        raise LockTimeout(
+            f"`{answer.get('key', self.key)}` is held{by}, and was not free within {self._wait or 0:g} s.{advice}",
+            reason=str(answer["reason"]),
+            facts={name: value for name, value in answer.items() if name not in ("ok", "reason")},
+        )
+
+    async def _request(self, owner: str, wait: float) -> dict[str, Any]:
+        body: dict[str, object] = {"client_id": owner, "ttl": self._ttl, "wait": wait}
+        operation = "lock.acquire"
+        if len(self.keys) > 1:
+            operation = "lock.acquire_many"
+            body["locks"] = [{"key": key, **self._mode} for key in self.keys]
+        else:
+            body |= {"key": self.key, **self._mode}
+        if self.period is not None:
+            body["period"] = self.period
+        if self._value:
+            body["value"] = self._value
+        # No idempotency key is needed: an owner that repeats a request keeps its lock or its place in the queue.
+        return await self._client.calls.ask(operation, body, changes=False, wait=wait)
 
     async def _pause(self, attempt: int, until_s: float | None) -> None:
         """Backs off after grants that arrived too late to be used. Raises `Unavailable` if `until_s` is too near."""

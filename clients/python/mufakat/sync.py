@@ -34,8 +34,10 @@ from ._working.run import current_message as current_message
 from ._working.sigterm import listening
 from .backoff import Backoff
 from .caches import Change as Change
+from .caches import Versioned as Versioned
 from .errors import LockLost as LockLost
 from .errors import Unavailable
+from .locks import LockHolder as LockHolder
 from .messages import RETRY
 from .messages import Draft as Draft
 from .queue_admin import DeadLetter as DeadLetter
@@ -75,9 +77,12 @@ class Client:
         period: str | None = None,
         slots: int | None = None,
         take: int = 1,
+        value: str = "",
     ) -> Lock:
         """Returns a lock for use in a `with`."""
-        lock = self._client.lock(key, ttl=ttl, wait=wait, shared=shared, period=period, slots=slots, take=take)
+        lock = self._client.lock(
+            key, ttl=ttl, wait=wait, shared=shared, period=period, slots=slots, take=take, value=value
+        )
         return Lock(self._portal, lock)
 
     def locks(self, *keys: str, ttl: float = 30.0, wait: float | None = 10.0, shared: bool = False) -> Lock:

@@ -105,10 +105,13 @@ def invalidate_command(cluster: Cluster, tag: str) -> None:
 @_DB
 @click.option("--by", type=int, default=1, show_default=True)
 @_TTL
+@click.option("--initial-ttl", type=Seconds(above=True), help="Like --ttl, but only if the key is missing.")
 @with_cluster_and_json
-def incr_command(cluster: Cluster, key: str, db: int | None, by: int, ttl: float | None) -> None:
+def incr_command(
+    cluster: Cluster, key: str, db: int | None, by: int, ttl: float | None, initial_ttl: float | None
+) -> None:
     """Add to the number under KEY and print the sum. A missing key counts as 0."""
-    response = cluster.ask("cache.incr", key=name_in(db, key), by=by, ttl=ttl)
+    response = cluster.ask("cache.incr", key=name_in(db, key), by=by, ttl=ttl, initial_ttl=initial_ttl)
     cluster.print_response(response, lambda: click.echo(response["value"]))
 
 

@@ -17,7 +17,7 @@ from aiohttp import WSServerHandshakeError
 
 from mufakat._arguments import ssl_context_for
 from mufakat._connection.link import NodeLost, Unreachable
-from mufakat._connection.nodes import open_session
+from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
 
 from .clock import ClockOffset

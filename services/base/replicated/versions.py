@@ -52,7 +52,9 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:    10   cache: `ANNOUNCED_WRITES_SINCE`. Queue: `SWEEP_SCOPE_SINCE`
 #:         all groups: the scopes of idempotency keys (`SCOPES_SINCE`)
 #:    11   queue: `Fire.headers`; the rules `RUNNING_SINCE` and `SKIPPED_RUNS_SINCE`
-KNOWN = 11
+#:    12   cache: `RenewLeases`, `Incr.initial_ttl_ms`
+#:         lock: `keep_ms` of `CancelWaits` and `DropWaiters`; `Acquire.value`
+KNOWN = 12
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8

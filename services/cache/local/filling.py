@@ -39,8 +39,8 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
 
-from ..replicated.commands import Delete, Fill, ReturnLeases
-from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC
+from ..replicated.commands import Delete, Fill, RenewLeases, ReturnLeases
+from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC
 from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
 
 #: Maximum number of waiting callers per node, for all keys together.
@@ -56,10 +56,12 @@ Grant = tuple[str, int, int]
 class Caller:
     """One read in the wait list of a key."""
 
-    __slots__ = ("claim", "deadline_ms", "last", "lease_ms", "outcome", "timer", "until")
+    __slots__ = ("claim", "deadline_ms", "fill", "last", "lease_ms", "outcome", "timer", "until")
 
-    def __init__(self, lease_ms: int, claim: str, until: float, deadline_ms: int) -> None:
+    def __init__(self, lease_ms: int, claim: str, until: float, deadline_ms: int, fill: int | None) -> None:
         self.deadline_ms = deadline_ms
+        #: If set, the caller waits only for the lease with this token. It then decides whether to wait for the next.
+        self.fill = fill
         self.lease_ms = lease_ms
         #: The request's `Idempotency-Key`, or empty. A lease taken with this key belongs only to this request.
         self.claim = claim
@@ -104,6 +106,9 @@ class WaitList(Struct, eq=False):
     asking: bool = False
     #: Another `Fill` is needed, because something has changed since the last one was proposed.
     news: bool = False
+    #: The last lease that the callers have waited for, and the token of the last one that has expired.
+    awaited: FillLease | None = None
+    expired: int = 0
 
 
 class HeldLease(Struct, eq=False):
@@ -146,6 +151,7 @@ class FillCoordinator:
         self.granted = 0
         node.subscribe(LEASE_GRANTED_TOPIC, self._on_lease_granted)
         node.subscribe(LEASE_ENDED_TOPIC, self._on_lease_ended)
+        node.subscribe(LEASE_RENEWED_TOPIC, self._on_lease_renewed)
         node.subscribe(RESTORED_TOPIC, lambda _: self._on_restored())
         node.subscribe(CLOSED_TOPIC, self._on_closed)
 
@@ -160,12 +166,14 @@ class FillCoordinator:
         return lease is not None and lease.claim == claim
 
     async def read(
-        self, key: str, *, lease_ms: int, wait_s: float, claim: str = "", deadline_ms: int = 0
-    ) -> dict[str, Any]:
+        self, key: str, *, lease_ms: int, wait_s: float, claim: str = "", deadline_ms: int = 0,
+        fill: int | None = None,
+    ) -> dict[str, Any]:  # fmt: skip
         """Reads `key`, and takes its fill lease or waits if the key is missing.
 
         The result is the value, or has the field `lease` (this caller must compute the value), or has `filling`
-        (another caller still has the lease after `wait_s`). Call `undo` if a `lease` does not reach the client.
+        (another caller has the lease after `wait_s`, or has another lease than `fill`). Call `undo` if a `lease` does
+        not reach the client.
 
         Raises:
             ApiError: 429 if this node has too many waiting callers, or if there are too many leases.
@@ -178,7 +186,7 @@ class FillCoordinator:
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
             # Ignore the claim. In older log versions (log formats), a lease belongs to the node, not to a request.
             claim = ""
-        caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s, deadline_ms)
+        caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s, deadline_ms, fill)
         wait_list = self._wait_lists.setdefault(key, WaitList())
         wait_list.callers[caller] = None
         self.waiting += 1
@@ -313,8 +321,11 @@ class FillCoordinator:
         if token is None and "filling" not in answer:
             _settle(callers, answer)
             return
+        lease = wait_list.awaited = self._node.machine.inner.fill_lease(key)
+        if lease is not None and self._node.machine.version >= RenewLeases.SINCE:
+            # This field also tells the client that all nodes accept the field `fill` and renew leases.
+            answer = {**answer, "fill": lease.token}
         filling = answer
-        lease = self._node.machine.inner.fill_lease(key)
         if token is not None:
             filling = {**answer, "filling": True}
             del filling["lease"]
@@ -328,7 +339,10 @@ class FillCoordinator:
             # The lease belongs to an earlier attempt of a waiting caller. Propose a `Fill` with that caller's claim.
             wait_list.news = True
         for caller in callers:
-            caller.keep_waiting(filling)
+            if lease is None or caller.fill in (None, lease.token) or (caller.claim and caller.claim == lease.claim):
+                caller.keep_waiting(filling)
+            else:
+                caller.settle({**filling, "expired": True} if caller.fill == wait_list.expired else filling)
 
     def _pass_lease(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
@@ -372,7 +386,14 @@ class FillCoordinator:
         self._to_return.forget(key)
         wait_list = self._wait_lists.get(key)
         if wait_list is not None:
+            if wait_list.awaited is not None and wait_list.awaited.expires_at <= self._node.cluster_time_ms():
+                wait_list.expired = wait_list.awaited.token
             self._request_fill(key, wait_list)
+
+    def _on_lease_renewed(self, key: str) -> None:
+        wait_list = self._wait_lists.get(key)
+        if wait_list is not None:
+            wait_list.awaited = self._node.machine.inner.fill_lease(key) or wait_list.awaited
 
     def _on_restored(self) -> None:
         """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""

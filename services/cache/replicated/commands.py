@@ -269,15 +269,27 @@ class ReturnLeases(Struct, frozen=True):
     leases: tuple[tuple[str, int, int], ...]
 
 
+class RenewLeases(Struct, frozen=True):
+    """Makes fill leases end `ttl_ms` from now. Each item is `(key, token)`. A lease that has ended is skipped."""
+
+    OP: ClassVar[str] = "renew_leases"
+    SINCE: ClassVar[int] = 12
+    leases: tuple[tuple[str, int], ...]
+    ttl_ms: int
+
+
 class Incr(Struct, frozen=True):
     """Adds `by` to an integer. A missing key counts as 0. The line keeps its tags, and keeps its expiry unless
-    `ttl_ms` is given."""
+    `ttl_ms` is given. `initial_ttl_ms` applies only if the key is missing."""
 
     OP: ClassVar[str] = "incr"
+    ADDED: ClassVar[dict[str, Any]] = {"initial_ttl_ms": None}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"initial_ttl_ms": 12}
     key: str
     by: int
     node: str
     ttl_ms: int | None = None
+    initial_ttl_ms: int | None = None
 
 
 class Invalidate(Struct, frozen=True):
@@ -345,6 +357,7 @@ class SetClocks(Struct, frozen=True):
 COMMANDS: tuple[type[Command], ...] = (
     Put, PutMany, ConditionalWrite, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
     SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction, SetKeyEvents,
+    RenewLeases,
 )  # fmt: skip
 _BY_OP = {command.OP: command for command in COMMANDS}
 

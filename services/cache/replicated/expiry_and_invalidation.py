@@ -41,10 +41,10 @@ class SweepingStore(EvictingStore):
 
     def next_due_ms(self) -> int | None:
         if self._is_frozen:
-            return self._fill_leases.deadlines.next_due_ms()
+            return self._fill_leases.next_due_ms()
         if self._tags.to_sweep or self._is_over():
             return self._time_ms
-        lines, leases = self._deadlines.next_due_ms(), self._fill_leases.deadlines.next_due_ms()
+        lines, leases = self._deadlines.next_due_ms(), self._fill_leases.next_due_ms()
         if lines is not None:
             lines -= self.outages_ms
         if self.outages_ms and (lock := self._late_locks.first()) is not None:
@@ -65,12 +65,12 @@ class SweepingStore(EvictingStore):
         self._time_ms = context.time_ms
         self._line_changes_left = LINE_CHANGES_MAX if context.version >= BOUNDED_SINCE else inf
         # Most entries have nothing to sweep, so check before each call.
-        lines_due, leases_due = self._deadlines.times, self._fill_leases.deadlines.times
+        lines_due = self._deadlines.times
         if (lines_due and lines_due[0] <= self._time_ms + self.outages_ms) or (self.outages_ms and self._late_locks):
             self._sweep_expired(context, _swept_max(command))
         if self._tags.to_sweep:
             self._sweep_dead(context, _swept_max(command))
-        if leases_due and leases_due[0] <= context.time_ms:
+        if self._fill_leases.by_key:
             self._sweep_leases(context, _swept_max(command))
         self._evictable, self._net_added, self._is_spent = 0 if self._is_frozen else EVICTED_PER_ENTRY_MAX, 0, False
         if self._is_over():

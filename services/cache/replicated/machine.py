@@ -29,6 +29,7 @@ from .commands import (
     Piece,
     Put,
     PutMany,
+    RenewLeases,
     ReturnLeases,
     SetClocks,
     SetEviction,
@@ -44,7 +45,7 @@ from .eviction_policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN,
 from .expiry_and_invalidation import SWEPT_PER_ENTRY_MAX
 from .large_commits import RESERVED, LargeCommitStore
 from .line import Line, Written
-from .store import LEASE_GRANTED_TOPIC
+from .store import LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC
 from .subscriptions import SUBSCRIPTIONS_TOPIC
 
 #: Range of the integers that `Incr` supports.
@@ -69,6 +70,7 @@ class CacheMachine(LargeCommitStore):
             FillMany: self._fill_many,
             Delete: self._delete,
             ReturnLeases: self._return_leases,
+            RenewLeases: self._renew_leases,
             Incr: self._incr,
             Invalidate: self._invalidate_tag,
             Barrier: self._barrier,
@@ -169,8 +171,9 @@ class CacheMachine(LargeCommitStore):
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             return {"ok": False, "reason": "out_of_range", "key": command.key, "value": int(value)}
         expires_at, date_ms, tags = (None, None, ()) if line is None else (*self._expiry_of(line), line.tags)
-        if command.ttl_ms is not None:
-            expires_at, date_ms = self._time_ms + command.ttl_ms, None
+        ttl_ms = command.initial_ttl_ms if command.ttl_ms is None and line is None else command.ttl_ms
+        if ttl_ms is not None:
+            expires_at, date_ms = self._time_ms + ttl_ms, None
         is_permanent = line is not None and line.category in PERMANENT_CATEGORIES
         category = EXPIRING if expires_at is not None else PERMANENT if is_permanent else PLAIN
         written = Written(command.key, b"%d" % number, tags, expires_at, date_ms, category, False)
@@ -279,6 +282,14 @@ class CacheMachine(LargeCommitStore):
             lease = self._fill_leases.of(key, context.time_ms)
             if lease is not None and lease.token == token and self._fill_leases.remove_grant(lease, grant):
                 self._end_lease(context, key)
+        return {"ok": True}
+
+    def _renew_leases(self, context: ApplyContext, command: RenewLeases) -> dict[str, Any]:
+        for key, token in command.leases:
+            lease = self._fill_leases.of(key, context.time_ms)
+            if lease is not None and lease.token == token:
+                self._fill_leases.renew(lease, context.time_ms, command.ttl_ms)
+                context.events.append((LEASE_RENEWED_TOPIC, key))
         return {"ok": True}
 
     def _may_fill(self, context: ApplyContext, key: str, token: int, tags: tuple[str, ...]) -> bool:

@@ -56,6 +56,9 @@ LEASE_ENDED_TOPIC = "cache.lease"
 #: Event topic: a `FillLease` that was granted. A retried request can be granted the same lease again.
 LEASE_GRANTED_TOPIC = "cache.lease_told"
 
+#: Event topic: a key whose fill lease has a new expiry time.
+LEASE_RENEWED_TOPIC = "cache.lease_renewed"
+
 
 class LineStore:
     """Stores the cache lines and the fill leases of missing keys."""

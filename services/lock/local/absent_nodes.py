@@ -3,11 +3,13 @@
 The clients of a stopped node have lost their connections, so their requests must not get a lock. When a node
 starts, it removes the requests of its own earlier boots (runs of its process). While a node is down, the leader
 removes that node's requests after `waiter_gone_ms` without contact. If the node was only partitioned, it later
-proposes the requests again (`services.lock.local.waiting`). Its clients lose only their place in the wait list.
+proposes the requests again (`services.lock.local.waiting`). The owners keep their places for a short time.
 """
 
 import asyncio
 from contextlib import suppress
+
+from msgspec.structs import replace
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
@@ -15,6 +17,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 
 from ..replicated.commands import DropWaiters
+from .waiting import keep_place_ms
 
 #: Interval at which the leader checks for silent nodes while requests are waiting.
 LOOK_S = 0.5
@@ -41,7 +44,7 @@ async def drop_absent_waiters(context: NodeContext, node: RaftNode) -> None:
         for absent in absent_nodes(node, context.settings.waiter_gone_ms):
             # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):
-                await _drop(node, DropWaiters(absent))
+                await _drop(node, DropWaiters(absent, keep_ms=keep_place_ms(node)))
 
 
 def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
@@ -58,7 +61,10 @@ async def _drop_own(node: RaftNode, command: DropWaiters) -> None:
     """Retries the command until it succeeds. Applying it twice is harmless: it keeps this boot's requests."""
     while True:
         try:
-            return await _drop(node, command)
+            if node.machine.version < DropWaiters.FIELDS_SINCE["keep_ms"]:
+                # After a restart, this node may not have applied the entry that raised the version.
+                await node.read_index()
+            return await _drop(node, replace(command, keep_ms=keep_place_ms(node)))
         except RaftError:
             await asyncio.sleep(RETRY_S)
 

@@ -6,7 +6,8 @@ A request that cannot be granted at once joins the lock's wait list. Then one of
 - The request is dropped from the wait list, or its outcome is unknown (for example after a snapshot). If there is
   time left, the node proposes the request again. This is safe, because the state machine recognizes the id.
 - The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
-  until the cancellation is confirmed (`services.base.replicated.cancellations`).
+  until the cancellation is confirmed (`services.base.replicated.cancellations`). If the node stops or has no leader,
+  the client will probably repeat its request elsewhere. So its owner keeps its place for `KEEP_PLACE_MS`.
 
 If a request is granted after its client has left, the node releases the lock.
 """
@@ -40,6 +41,8 @@ RETRY_S = 0.1
 #: The state machine normally reports a timeout. If no result arrives this long after the deadline, the node treats
 #: the outcome as unknown.
 WAIT_GRACE_S = 2.0
+#: The time in which a client must repeat a request that a node has given up. A free lock waits that long for it.
+KEEP_PLACE_MS = 2_000
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
@@ -52,13 +55,18 @@ class CancelledRequest(NamedTuple):
     waiter: str
 
 
-def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
+def keep_place_ms(node: RaftNode) -> int:
+    """Returns `KEEP_PLACE_MS`, or 0 if some member of the group may not support it."""
+    return KEEP_PLACE_MS if node.machine.version >= CancelWaits.FIELDS_SINCE["keep_ms"] else 0
+
+
+def _cancel_all(requests: tuple[CancelledRequest, ...], keep_ms: int = 0) -> CancelWaits:
     """Builds one command that cancels the requests. It lists all keys of each request, for two reasons:
 
     - The state machine looks up a request by key, and would not find it under a key that is already released.
     - Before version 8 of the log format, a cancellation releases only the keys that it lists.
     """
-    return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
+    return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys), keep_ms)
 
 
 def _cancel_one(request: CancelledRequest) -> CancelWait:
@@ -124,6 +132,11 @@ class LockWaits:
         self._cancellations: Cancellations[CancelledRequest] = Cancellations(
             node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
         )
+        #: The cancellations of the requests that this node has given up.
+        self._refusals: Cancellations[CancelledRequest] = Cancellations(
+            node, lambda requests: _cancel_all(requests, keep_place_ms(node)), _cancel_one, background,
+            size_of=lambda request: len(request.keys),
+        )  # fmt: skip
         node.subscribe(OUTCOME_TOPIC, self._on_outcome)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._refuse_all)
@@ -142,7 +155,7 @@ class LockWaits:
     @property
     def cancelling(self) -> int:
         """The number of cancellations that are not confirmed yet."""
-        return len(self._cancellations)
+        return len(self._cancellations) + len(self._refusals)
 
     async def acquire(self, call: Call, command: Acquire | AcquireMany) -> dict[str, Any]:
         """Proposes a request that may wait, and returns its final result.
@@ -150,20 +163,17 @@ class LockWaits:
         Raises:
             RaftError: see `RaftNode.propose`. The request is then cancelled, unless it was certainly not applied.
         """
+        wait = self._waits[command.waiter] = Wait(command)
         try:
-            answer = await self._acquire(call, command)
+            answer = await self._retry_until_decided(call, wait, command)
         except (asyncio.CancelledError, OutcomeUnknown):
-            self._cancel(command)
+            if wait.refusal is None:
+                self._cancel(command)
             raise
+        finally:
+            del self._waits[command.waiter]
         call.undo = partial(self._cancel, command)
         return answer
-
-    async def _acquire(self, call: Call, asked: Acquire | AcquireMany) -> dict[str, Any]:
-        wait = self._waits[asked.waiter] = Wait(asked)
-        try:
-            return await self._retry_until_decided(call, wait, asked)
-        finally:
-            del self._waits[asked.waiter]
 
     async def _retry_until_decided(
         self, call: Call, wait: Wait, asked: Acquire | AcquireMany
@@ -259,7 +269,8 @@ class LockWaits:
     def _refuse(self, wait: Wait, error: RaftError) -> None:
         if wait.fail(error):
             wait.refusal = error
-            self._cancel(wait.command)
+            command = wait.command
+            self._refusals.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
 
     def _on_leaderless(self, error: RaftError) -> None:
         """Fails and cancels all waiting requests, a few at a time, so that the work does not delay an election."""

@@ -16,8 +16,8 @@ class Acquire(Struct, frozen=True):
     """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request waits."""
 
     OP: ClassVar[str] = "acquire"
-    ADDED: ClassVar[dict[str, Any]] = {"period": "", "slots": 0, "take": 1}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"period": 7, "slots": 7, "take": 7}
+    ADDED: ClassVar[dict[str, Any]] = {"period": "", "slots": 0, "take": 1, "value": ""}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"period": 7, "slots": 7, "take": 7, "value": 12}
 
     key: str
     owner: str
@@ -39,6 +39,8 @@ class Acquire(Struct, frozen=True):
     slots: int = 0
     #: The number of slots to acquire.
     take: int = 1
+    #: Text that the hold shows to other clients, such as an address. It replaces that of the owner's earlier request.
+    value: str = ""
 
     @property
     def keys(self) -> tuple[str, ...]:
@@ -124,12 +126,18 @@ class CancelWait(Struct, frozen=True):
 
 
 class CancelWaits(Struct, frozen=True):
-    """Cancels several requests. Each item of `waits` is `(key, owner, waiter)`, as in `CancelWait`."""
+    """Cancels several requests. Each item of `waits` is `(key, owner, waiter)`, as in `CancelWait`.
+
+    With `keep_ms`, an owner that has no other request keeps its place in the wait list for that long.
+    """
 
     OP: ClassVar[str] = "cancel_waits"
     SINCE: ClassVar[int] = 1
+    ADDED: ClassVar[dict[str, Any]] = {"keep_ms": 0}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_ms": 12}
 
     waits: tuple[tuple[str, str, str], ...]
+    keep_ms: int = 0
 
 
 class DropWaiters(Struct, frozen=True):
@@ -137,7 +145,11 @@ class DropWaiters(Struct, frozen=True):
     One command removes at most 1,000 requests. If some remain, the field `more` of the result is true."""
 
     OP: ClassVar[str] = "drop_waiters"
+    ADDED: ClassVar[dict[str, Any]] = {"keep_ms": 0}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_ms": 12}
 
     node: str
     #: The requests of this boot id stay. "" drops all requests of the node.
     boot_kept: str = ""
+    #: As in `CancelWaits`.
+    keep_ms: int = 0

@@ -58,6 +58,8 @@ def hold_bytes(hold: Hold) -> int:
         size = HOLD_OVERHEAD_BYTES + text_bytes(key) + text_bytes(owner)
     if hold.period:
         size += text_bytes(hold.period)
+    if hold.value:
+        size += text_bytes(hold.value)
     if hold.unheard:
         size += sum(LISTENER_OVERHEAD_BYTES + len(id) for id in hold.unheard)
     return size
@@ -65,6 +67,8 @@ def hold_bytes(hold: Hold) -> int:
 
 def waiter_bytes(waiter: Waiter) -> int:
     size = WAITER_OVERHEAD_BYTES + text_bytes(waiter.key) + text_bytes(waiter.owner) + text_bytes(waiter.period)
+    if waiter.value:
+        size += text_bytes(waiter.value)
     if waiter.also:
         size += sum(WAITER_OVERHEAD_BYTES + text_bytes(key) for key, _ in waiter.also)
     return size + sum(LISTENER_OVERHEAD_BYTES + len(listener.id) for listener in waiter.listeners)

@@ -7,6 +7,7 @@ work that must run only once; a release can mark it as done. Each of these rules
 - A request waits behind every earlier request that it conflicts with. While a key has waiters, even a shared
   request cannot skip the wait list. The order changes only to avoid a deadlock (see the module `reordering`).
 - An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together.
+- If a node stops or loses its leader, the owners of its requests keep their places for a short time.
 - A request is cancelled when its client disconnects, even if it was just granted. If all requests for a hold are
   cancelled, the hold ends, unless the owner has shown that it knows about the hold, for example by renewing it.
 - If a holder requests the lock again, it gets the same fencing token, and the request's ttl (if any) starts now.
@@ -34,7 +35,6 @@ from typing import Any
 
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.idempotency import CANCELLED
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
 from . import graph_view, queries
@@ -43,7 +43,7 @@ from .limits import LOCKS_MAX, PERIODS_QUOTA
 from .multi_lock import MultiLock
 from .queries import Answer
 from .records import Hold, Listener, Lock, Waiter
-from .wait_lists import OUTCOME_TOPIC, STEPS_PER_ENTRY_MAX, WaitOutcome, done, granted
+from .wait_lists import OUTCOME_TOPIC, STEPS_PER_ENTRY_MAX, WaitOutcome, cancelled, done, granted
 from .waiters import full, new_waiter, refuse_deadlock
 
 #: Maximum number of requests that one `DropWaiters` removes.
@@ -95,7 +95,10 @@ class LockMachine(MultiLock):
         """
         if not context.part:
             self.advance(context, command)
-        return self._handlers[type(command)](context, command)
+        answer = self._handlers[type(command)](context, command)
+        if self._tables.changed:
+            self._report_changes()
+        return answer
 
     def can_batch(self, command: Any) -> bool:
         """Returns True if the command may share a log entry with other commands. An `Acquire` that can wait needs its
@@ -111,13 +114,18 @@ class LockMachine(MultiLock):
 
     def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer | None:
         """Updates the `stored` result of a command for its retry. Returns None if the command must run again."""
+        answer = self._repeat(context, command, stored)
+        self._report_changes()
+        return answer
+
+    def _repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer | None:
         if isinstance(command, AcquireMany):
             return self._repeat_many(context, command, stored)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)
             # Run the command again if the waiter is gone, or if the command is exclusive and the waiter is shared.
             # Simply adding the command to that waiter would make the waiter exclusive without a deadlock check.
-            if waiter is None or (command.exclusive and not waiter.exclusive):
+            if waiter is None or waiter.is_away or (command.exclusive and not waiter.exclusive):
                 return None
             return self._join(context, command, waiter)
         if isinstance(command, Acquire) and stored.get("reason") in ("locked", "timeout"):
@@ -151,10 +159,14 @@ class LockMachine(MultiLock):
 
     def _acquire(self, context: ApplyContext, command: Acquire) -> Answer:
         tables = self._tables
+        if command.owner in tables.waits:
+            self._give_up_other_place(context, command)
         is_known = command.key in tables.locks.parts[hash(command.key) & PART_MASK]
         lock = self._lock(context, command.key) if is_known else None
         hold = None if lock is None else self._hold_in(lock, command.owner)
         if hold is not None and (hold.exclusive or not command.exclusive) and not _differs_from_hold(hold, command):
+            if command.value not in ("", hold.value):
+                hold = tables.change_value(hold, command.value)
             return self._ask_again(context, hold, command)
         if command.period:
             is_done = tables.periods.last(command.key, context.time_ms) == command.period
@@ -251,17 +263,17 @@ class LockMachine(MultiLock):
         return {"ok": True, "cancelled": self._cancel(context, command.key, command.owner, command.waiter)}
 
     def _cancel_waits(self, context: ApplyContext, command: CancelWaits) -> Answer:
-        cancelled = [self._cancel(context, key, owner, waiter) for key, owner, waiter in command.waits]
+        cancelled = [self._cancel(context, key, owner, id, command.keep_ms) for key, owner, id in command.waits]
         return {"ok": True, "cancelled": len(cancelled) - cancelled.count(None)}
 
-    def _cancel(self, context: ApplyContext, key: str, owner: str, waiter: str) -> str | None:
+    def _cancel(self, context: ApplyContext, key: str, owner: str, waiter: str, keep_ms: int = 0) -> str | None:
         """Cancels one request. Returns "waiting" if a waiter ended, "granted" if a hold ended, and otherwise None."""
         self._lock(context, key)
         queued = self._live_waiter(context, key, owner)
         if queued is not None:
             removed = tuple(each for each in queued.listeners if each.id == waiter)
             if removed:
-                self._serve(context, key, self._leave(queued, removed))
+                self._serve(context, key, self._leave(queued, removed, keep_ms))
                 self._notify(context, queued, removed, cancelled())
                 return "waiting" if len(queued.listeners) == 1 else None
         hold = self._hold_of(context, key, owner)
@@ -307,7 +319,7 @@ class LockMachine(MultiLock):
         for waiter in self._tables.waiters.values() if old_boots else ():
             listeners = waiter.listeners
             # Skip the common case (one request, from another node) cheaply: this loop may visit every waiter.
-            if len(listeners) == 1 and listeners[0].node != node:
+            if len(listeners) == 1 and (listeners[0].node != node or waiter.is_away):
                 continue
             removed = tuple(each for each in listeners if each.node == node and each.boot != boot_kept)
             if removed:
@@ -318,7 +330,7 @@ class LockMachine(MultiLock):
                     break
         context.spend(steps)
         for waiter, removed in dropped:
-            self._leave(waiter, removed)
+            self._leave(waiter, removed, command.keep_ms)
         for key in dict.fromkeys(waiter.key for waiter, _ in dropped):
             # The lock may be gone: an earlier iteration may have removed its last waiter, which wanted several keys.
             if (lock := self._tables.locks.get(key)) is not None:
@@ -424,7 +436,3 @@ def _advice(lock: Lock, hold: Hold | None, command: Acquire) -> str:
     if _differs_from_hold(hold, command):
         return "You hold this lock yourself, with other `slots` or fewer; release it before you ask anew."
     return "You hold this lock in shared mode yourself; release it before you ask for the exclusive mode."
-
-
-def cancelled() -> Answer:
-    return {"ok": False, "reason": CANCELLED}

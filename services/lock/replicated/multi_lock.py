@@ -22,6 +22,7 @@ class MultiLock(Waiters):
     """The part of `LockMachine` that applies `AcquireMany`."""
 
     def _acquire_many(self, context: ApplyContext, command: AcquireMany) -> Answer:
+        self._give_up_other_place(context, command)
         tables, asked = self._tables, new_waiter(context, command)
         waiters = asked.per_key()
         for each in waiters:

@@ -17,6 +17,8 @@ STATUS_SHOWN_MAX = 1000
 
 #: A result of the state machine, or one row of a result.
 Answer = dict[str, Any]
+#: The first `STATUS_SHOWN_MAX` holds of a lock, and the number of all its holds.
+Holding = tuple[tuple[Hold, ...], int]
 
 
 def holder(hold: Hold) -> Answer:
@@ -27,6 +29,7 @@ def holder(hold: Hold) -> Answer:
         "token": hold.token,
         "expires_ms": hold.expires_ms,
         **slots_of(hold),
+        **({"value": hold.value} if hold.value else {}),
     }
 
 
@@ -91,6 +94,12 @@ def status(key: str, lock: Lock | None) -> Answer:
         "waiters": [_waiter(waiter) for waiter in islice((lock.queue or {}).values(), STATUS_SHOWN_MAX)],
         "queue_length": lock.queue_length,
     }
+
+
+def holding(lock: Lock | None) -> Holding:
+    if lock is None or lock.first is None:
+        return (), 0
+    return (lock.first, *islice((lock.more or {}).values(), STATUS_SHOWN_MAX - 1)), lock.holder_count
 
 
 def _waiter(waiter: Waiter) -> Answer:

@@ -16,6 +16,8 @@ from msgspec.structs import replace
 from .commands import Acquire
 
 MODES = {True: "exclusive", False: "shared"}
+#: The boot id of a `Listener` that is not a request. It only keeps its owner's place until its deadline.
+AWAY = "away"
 
 
 class Hold(Struct, frozen=True, gc=False):
@@ -41,6 +43,8 @@ class Hold(Struct, frozen=True, gc=False):
     #: For a semaphore: the total number of slots, and the number that this hold uses. Otherwise 0 and 1.
     slots: int = 0
     take: int = 1
+    #: Text for other clients, such as the holder's address.
+    value: str = ""
 
     def has_ended(self, time_ms: int) -> bool:
         return self.expires_ms is not None and self.expires_ms <= time_ms
@@ -87,6 +91,8 @@ class Waiter(Struct, frozen=True, gc=False):
     #: Further `(key, exclusive)` pairs that must be granted atomically with `key`. The waiter joins all their wait
     #: lists in one log entry, so two such waiters have the same order in every list.
     also: tuple[tuple[str, bool], ...] = ()
+    #: The `value` of the future hold.
+    value: str = ""
 
     @property
     def wanted(self) -> tuple[tuple[str, bool], ...]:
@@ -96,6 +102,11 @@ class Waiter(Struct, frozen=True, gc=False):
     @property
     def keys(self) -> tuple[str, ...]:
         return tuple(key for key, _ in self.wanted)
+
+    @property
+    def is_away(self) -> bool:
+        """True if the waiter has no request, and only keeps its place. It is not granted, and nobody passes it."""
+        return self.boot == AWAY
 
     def per_key(self) -> "list[Waiter]":
         """Returns one copy of this waiter for each of its locks, with the `key` and mode of that lock."""

@@ -11,9 +11,9 @@ from .records import Hold, Listener, Waiter
 #: The format version of the snapshot records. In version 1, a waiter had only one request.
 SNAPSHOT_VERSION = 2
 
-#: The default values of the last fields of `Hold` and `Waiter`. Version 7 of the log format added these fields.
-HOLD_LATER = ("", 0, 1)
-WAITER_LATER = (*HOLD_LATER, ())
+#: The default values of the last fields of `Hold` and `Waiter`. Log versions 7 and 12 added these fields.
+HOLD_LATER = ("", 0, 1, "")
+WAITER_LATER = ("", 0, 1, (), "")
 
 
 def records_of(head: list[Any], holds: Iterable[Hold], waiters: list[Waiter]) -> Iterator[list[Any]]:

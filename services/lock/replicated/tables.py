@@ -8,7 +8,7 @@ a snapshot is loaded, and every method keeps them consistent. This module does n
 """
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from sys import intern
 from typing import Any
@@ -40,6 +40,7 @@ class LockTables:
         "_last_token",
         "boots",
         "bytes",
+        "changed",
         "contended",
         "done",
         "hold_count",
@@ -52,6 +53,7 @@ class LockTables:
         "unmoved",
         "waiters",
         "waits",
+        "watched",
     )
 
     def __init__(self) -> None:
@@ -91,6 +93,9 @@ class LockTables:
         self._deadlines: SortedSet[tuple[int, str]] = SortedSet()
         #: A lower bound for the time of the next expiry or deadline. It is cheaper to check than `next_due_ms`.
         self.quiet_until_ms = NEVER_MS
+        #: The keys that clients of this node watch, and those of them whose holders the current command has changed.
+        self.watched: Container[str] = ()
+        self.changed: dict[str, None] = {}
 
     def holds_or_waits(self, owner: str) -> bool:
         """Returns True if the owner holds or waits for any lock. Only then can other owners be waiting for it."""
@@ -127,7 +132,7 @@ class LockTables:
         expires_ms = None if asked.ttl_ms is None else self.time_ms + asked.ttl_ms
         hold = Hold(
             token, asked.key, asked.owner, asked.exclusive, intern(asked.node), expires_ms, waiter, unheard,
-            asked.period, asked.slots, asked.take,
+            asked.period, asked.slots, asked.take, asked.value,
         )  # fmt: skip
         self._index_hold(hold)
         return hold
@@ -140,6 +145,8 @@ class LockTables:
         else:
             holds[token] = hold
         self.hold_count += 1
+        if key in self.watched:
+            self.changed[key] = None
         self.bytes += hold_bytes(hold)
         locks = self.locks.parts[hash(key) & PART_MASK]
         lock = locks.get(key)
@@ -173,6 +180,14 @@ class LockTables:
                 self._schedule_expiry(expires_ms, hold.token)
         return changed
 
+    def change_value(self, hold: Hold, value: str) -> Hold:
+        changed = self.holds[hold.token] = replace(hold, value=value)
+        self.bytes += hold_bytes(changed) - hold_bytes(hold)
+        self.locks[hold.key].replace(changed)
+        if hold.key in self.watched:
+            self.changed[hold.key] = None
+        return changed
+
     def remove_hold(self, hold: Hold) -> Lock:
         """Removes a hold and returns its lock. The caller must advance the wait list or remove the unused lock."""
         lock = self.locks.parts[hash(hold.key) & PART_MASK][hold.key]
@@ -194,6 +209,8 @@ class LockTables:
         token, owner = hold.token, hold.owner
         del self.holds[token]
         self.hold_count -= 1
+        if hold.key in self.watched:
+            self.changed[hold.key] = None
         self.bytes -= hold_bytes(hold)
         owners = self._held.parts[hash(owner) & PART_MASK]
         held = owners[owner]
@@ -249,8 +266,8 @@ class LockTables:
         self._count_boots(waiter, -1)
         self._deadlines.remove((waiter.deadline_ms, waiter.id))
         changed = waiter.with_listeners(listeners)
+        self.bytes += waiter_bytes(changed) - waiter_bytes(self.waiters[waiter.id])
         self._set_waiter(changed)
-        self.bytes += waiter_bytes(changed) - waiter_bytes(waiter)
         self._count_boots(changed, 1)
 
     def remove_waiter(self, waiter: Waiter) -> Lock:
@@ -296,7 +313,7 @@ class LockTables:
         return waiter.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
-        for listener in waiter.listeners:
+        for listener in () if waiter.is_away else waiter.listeners:
             boot = (listener.node, listener.boot)
             count = self.boots.get(boot, 0) + by
             if count:

@@ -8,6 +8,7 @@ Each entry sweeps only a limited number of items, so expired items may remain. T
 Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first sweep that key.
 """
 
+from collections.abc import Callable, Container
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -15,12 +16,13 @@ from msgspec.structs import replace
 
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.idempotency import CANCELLED
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
 from . import queries
 from .commands import Acquire
-from .queries import Answer
-from .records import MODES, Hold, Listener, Lock, Waiter
+from .queries import Answer, Holding
+from .records import AWAY, MODES, Hold, Listener, Lock, Waiter
 from .tables import NEVER_MS, LockTables
 
 #: A sweep stops once (items removed + events emitted) reaches this number, but not in the middle of a wait list.
@@ -60,6 +62,20 @@ class WaitLists:
 
     def __init__(self) -> None:
         self._tables = LockTables()
+        self._on_changed: Callable[[str, Holding], None] = lambda key, holding: None
+
+    def observe(self, keys: Container[str], on_changed: Callable[[str, Holding], None]) -> None:
+        """Reports each change of the holders of `keys`, which differ from node to node. `context.events` cannot
+        carry these reports, because its length limits a sweep and so affects the replicated state."""
+        self._tables.watched, self._on_changed = keys, on_changed
+
+    def holding(self, key: str) -> Holding:
+        return queries.holding(self._seen(key))
+
+    def _report_changes(self) -> None:
+        changed, self._tables.changed = self._tables.changed, {}
+        for key in changed:
+            self._on_changed(key, self.holding(key))
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
         """Sweeps the holds and requests that have expired by `context.time_ms`, and advances their wait lists. Stops
@@ -72,6 +88,8 @@ class WaitLists:
             self._sweep(context, SWEPT_PER_ENTRY_MAX if command is None else SWEPT_PER_COMMAND_MAX)
             next_ms = tables.next_due_ms()
             tables.quiet_until_ms = NEVER_MS if next_ms is None else next_ms
+        if tables.changed:
+            self._report_changes()
 
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
         tables = self._tables
@@ -165,10 +183,14 @@ class WaitLists:
         expires_ms = hold.expires_ms if ttl_ms is None else context.time_ms + ttl_ms
         return self._tables.change_hold(hold, expires_ms=expires_ms, unheard=unheard)
 
-    def _leave(self, waiter: Waiter, removed: tuple[Listener, ...]) -> Lock:
-        """Removes requests from a waiter, and removes the waiter if no request remains. Returns the waiter's lock."""
+    def _leave(self, waiter: Waiter, removed: tuple[Listener, ...], keep_ms: int = 0) -> Lock:
+        """Removes requests from a waiter, and returns its lock. If no request remains, the waiter is removed, or
+        keeps its place for `keep_ms` but not beyond the deadline of its requests."""
         tables = self._tables
         remaining = tuple(listener for listener in waiter.listeners if listener not in removed)
+        if not remaining and keep_ms:
+            deadline_ms = min(tables.time_ms + keep_ms, max(each.deadline_ms for each in removed))
+            remaining = (Listener("", waiter.exclusive, deadline_ms, waiter.node, AWAY),)
         if remaining:
             tables.change_waiter(tables.waiters[waiter.id], remaining)
         else:
@@ -208,7 +230,7 @@ class WaitLists:
             while lock.queue and key not in tables.done:
                 waiter = next(iter(lock.queue.values()))
                 timed_out = waiter.deadline_ms <= context.time_ms
-                if not timed_out and not lock.admits(waiter):
+                if not timed_out and (waiter.is_away or not lock.admits(waiter)):
                     break
                 if _is_out_of_steps(context):
                     tables.defer(key)
@@ -283,6 +305,8 @@ class WaitLists:
             context.decided.append((waiter.id, answer))
 
     def _notify_timeout(self, context: ApplyContext, waiter: Waiter, requests: tuple[Listener, ...]) -> None:
+        if waiter.is_away:
+            return
         answer = self.refusal("timeout", waiter.key, waiter.slots)
         self._notify(context, waiter, requests, {**answer, "key": waiter.key} if waiter.also else answer)
 
@@ -320,6 +344,10 @@ class WaitLists:
 def _is_out_of_steps(context: ApplyContext) -> bool:
     """Returns True if the entry has reached its step limit and must leave the remaining work to later entries."""
     return context.steps >= STEPS_PER_ENTRY_MAX and context.version >= BOUNDED_SINCE
+
+
+def cancelled() -> Answer:
+    return {"ok": False, "reason": CANCELLED}
 
 
 def done() -> Answer:

@@ -104,14 +104,29 @@ class Waiters(WaitLists):
     def _join(self, context: ApplyContext, command: Acquire | AcquireMany, waiter: Waiter) -> Answer:
         """Adds a request to the owner's existing waiter. The request keeps its own deadline."""
         others = tuple(listener for listener in waiter.listeners if listener.id != command.waiter)
+        if waiter.is_away:
+            # The lock may have become free in the meantime.
+            others = ()
+            self._tables.defer(waiter.key)
         if len(others) >= self._limit["listeners_max"]:
             return self._full("overloaded", "listeners_max")
         if self._tables.bytes >= self._limit["bytes_max"] and len(others) == len(waiter.listeners):
             return self._full("quota", "bytes_max")
         if command.ttl_ms is not None:
             waiter = replace(waiter, ttl_ms=command.ttl_ms)
+        if isinstance(command, Acquire) and command.value:
+            waiter = replace(waiter, value=command.value)
         self._tables.change_waiter(waiter, (*others, listener_of(context, command)))
         return {"waiting": True} if waiter.id == command.waiter else {"waiting": True, "waiter": waiter.id}
+
+    def _give_up_other_place(self, context: ApplyContext, command: Acquire | AcquireMany) -> None:
+        """Removes the places that the owner has kept for these keys, unless the command repeats their request."""
+        for key in command.keys:
+            kept = self._tables.waiter_of(key, command.owner)
+            if kept is not None and kept.is_away:
+                kept = self._tables.waiters[kept.id]
+                if command.wait_ms <= 0 or _request_of(kept) != _request_of(new_waiter(context, command)):
+                    self._serve(context, kept.key, self._leave(kept, kept.listeners))
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
         """Grants a request for a lock that its owner already holds.
@@ -137,6 +152,10 @@ class Waiters(WaitLists):
         return full(reason, limit, self._limit[limit])
 
 
+def _request_of(waiter: Waiter) -> tuple[object, ...]:
+    return set(waiter.wanted), waiter.period, waiter.slots, waiter.take
+
+
 def listener_of(context: ApplyContext, command: Acquire | AcquireMany) -> Listener:
     due_ms = context.time_ms + command.wait_ms
     return Listener(command.waiter, command.exclusive, due_ms, intern(command.node), intern(command.boot))
@@ -158,7 +177,7 @@ def new_waiter(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
     )
     if isinstance(command, AcquireMany):
         return replace(waiter, also=tuple((key, exclusive) for key, exclusive in command.locks[1:]))
-    return replace(waiter, period=command.period, slots=command.slots, take=command.take)
+    return replace(waiter, period=command.period, slots=command.slots, take=command.take, value=command.value)
 
 
 def refuse_deadlock(context: ApplyContext, cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> Answer:

@@ -257,3 +257,26 @@ async def test_timer_that_stays_within_one_date_runs_the_job_at_its_first_call(h
     for start in STARTS["day"]:
         moments = sorted(start + HOUR * (hour + random.random()) for _ in range(3))
         assert [True, False, False] == [await locks.call(moment) for moment in moments], moments
+
+
+def test_every_counts_intervals_from_1970(monkeypatch):
+    def name_at(time: str, every: str = "15m") -> str:
+        monkeypatch.setattr(periods, "now", lambda: datetime.fromisoformat(f"2026-12-20T{time}"))
+        return periods.period_of(None, None, every).name
+
+    assert name_at("10:15:00Z") == name_at("17:29:59+07:00", "900s") == "2026-12-20T10:15:00Z/PT900S"
+    assert name_at("10:30:00Z") == "2026-12-20T10:30:00Z/PT900S"
+    assert name_at("10:30:00Z", "1h30m") == "2026-12-20T10:30:00Z/PT5400S"
+
+
+@pytest.mark.parametrize("options", ["15", "0m", "1.5h", "367d", "15m --period day"])
+def test_invalid_every_is_a_usage_error(cli, options):
+    result = cli("lock", "acquire", "k", "--every", *options.split())
+
+    assert result.exit_code == 2 and "--every" in result.stderr
+
+
+@pytest.mark.parametrize(("label", "warns"), [("15m", True), ("1h30m", True), ("2 days", True), ("2026w52", False)])
+def test_duration_stays_a_label_and_warns(capsys, label, warns):
+    assert periods.period_of(label, None).name == label
+    assert ("--every" in capsys.readouterr().err) == warns

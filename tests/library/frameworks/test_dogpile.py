@@ -282,3 +282,16 @@ async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
         assert as_bytes(node.of("cache.put")[-1].body["val"]).endswith(pickle.dumps(7))
         # Otherwise the scripted node would wait for the open connection when it stops.
         await asyncio.to_thread(close_regions)
+
+
+def test_expired_value_is_refreshed_once_in_the_background(node, key):
+    refreshes = []
+    background = region(node)
+    background.async_creation_runner = lambda cache, name, creator, mutex: refreshes.append(mutex)
+    background.set(key, "old")
+
+    assert {background.get_or_create(key, lambda: "new", expiration_time=0) for _ in range(20)} == {"old"}
+    (mutex,) = refreshes
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(mutex.release).result()
+    assert not mutex.locked()

@@ -60,7 +60,7 @@ class Node:
 
 
 def test_the_version_never_decreases():
-    machine = ReplicatedMachine(SERVICES["lock"].machine, 9)
+    machine = ReplicatedMachine(SERVICES["lock"].machine)
 
     told = applied(machine, *map(RaiseVersion, (3, 2, 3, 7, FIRST_VERSION)))
 

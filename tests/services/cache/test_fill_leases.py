@@ -2,7 +2,7 @@
 
 from itertools import permutations
 
-from mufakat_server.services.cache.replicated.commands import Fill, Invalidate, Put, ReturnLeases
+from mufakat_server.services.cache.replicated.commands import Fill, Invalidate, Put, RenewLeases, ReturnLeases
 from mufakat_server.services.cache.replicated.tables import fill_leases
 from tests.services.cache.tools import Log
 
@@ -36,6 +36,29 @@ def test_waiters_are_notified_of_a_lease_expiry_without_a_command():
 
     assert log.ended() == ["k"]
     assert (log.machine.next_due_ms(), log.machine.statistics().fill_leases) == (None, 0)
+
+
+def test_renewal_keeps_earlier_invalidations_and_revives_no_lease():
+    log = Log()
+    kept, ended = (log.apply(ask(key))["lease"] for key in "ke")
+    log.apply(Invalidate("t"))
+    log.apply(RenewLeases((("k", kept), ("e", kept)), 5_000))
+    log.advance(2_000)
+    log.apply(RenewLeases((("e", ended),), 5_000))
+
+    assert (log.machine.lease_token("k"), log.machine.lease_token("e")) == (kept, None)
+    assert log.apply(Put("k", b"1", "node1", tags=("t",), lease=kept))["reason"] == "lease_lost"
+
+
+def test_renewed_leases_end_in_the_same_order_after_a_snapshot():
+    """One entry removes a limited number of leases, so their order is a part of the replicated state."""
+    log = Log()
+    leases = [(key, log.apply(ask(key))["lease"]) for key in "abc"]
+    log.apply(RenewLeases(tuple(reversed(leases)), 5_000))
+
+    for replica in (log.restored(), log):
+        replica.advance(6_000)
+        assert replica.ended() == ["c", "b", "a"]
 
 
 def test_lease_granted_to_several_nodes_ends_when_all_return_it():

@@ -57,7 +57,7 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
         "pinned": (list(machine._pinned), deepcopy(machine._lines.usage)),
         "buckets": {time: list(keys) for time, keys in deadlines._buckets.items() if keys},
         "late locks": list(machine._late_locks),
-        "lease buckets": {time: list(keys) for time, keys in leases.deadlines._buckets.items() if keys},
+        "lease order": list(leases.due),
         "leases": (list(leases.by_key.values()), dict(leases._invalidated), leases._forgotten_index),
         "tags": {tag: list(tags.keys_of(tag)) for part in tags.live.parts for tag in part},
         "dead tags": [(each.tag, each.index, list(each.keys)) for each in tags.to_sweep.values()],

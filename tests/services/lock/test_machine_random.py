@@ -99,7 +99,7 @@ class Comparison:
         assert [(place.id, place.key, place.owner) for place in places] == [
             (wait["id"], wait["key"], wait["owner"]) for wait in line
         ]
-        assert [([each._asdict() for each in place.listeners], *astuple(place)[-4:]) for place in places] == [
+        assert [([each._asdict() for each in place.listeners], *astuple(place)[-5:-1]) for place in places] == [
             (wait["requests"], wait["period"], wait["slots"], wait["take"], wait["many"][1:]) for wait in line
         ]
         assert not any(place.period == self.twin.done_period(place.key) != "" for place in places)

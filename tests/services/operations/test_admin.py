@@ -44,7 +44,7 @@ def make_node(
         connected=("node2",), proposals=0, reads=0, stalls=0, uptime_ms=2_500, log_bytes=4_096, snapshot_index=100,
         **more,
     )  # fmt: skip
-    machine = ReplicatedMachine(SERVICES["lock"].machine, known=9)
+    machine = ReplicatedMachine(SERVICES["lock"].machine)
     machine.version = 3
     return SimpleNamespace(group=group, status=lambda: found, machine=machine)
 

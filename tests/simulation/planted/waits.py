@@ -20,7 +20,7 @@ BUGS = (
         group="lock",
         symptom="a lock with two holders by the documented retry",
         also=(
-            (f"{_MACHINE}.repeat", _IS_HELD, "        if hold is None:\n            return stored\n"),
+            (f"{_MACHINE}._repeat", _IS_HELD, "        if hold is None:\n            return stored\n"),
         ),
     ),
     Bug(

@@ -6,7 +6,10 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
      │ ^──wait── another caller has the lease
      ├──lease granted──> compute ──put with the lease──> all callers get the value
      │                      └──failed or rejected──> the next caller gets the lease
-     └──cache unavailable──> compute for this caller only
+     └──cache unavailable, or the fills keep failing──> compute for this caller only
+
+A *fill* is one computation under a lease. A caller waits for at most two fills, so its wait does not grow with the
+number of callers. It waits only briefly for the second, unless the first ended because its process died.
 
 A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
 from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
@@ -16,12 +19,12 @@ A failed release is retried until it succeeds. A lease also expires, but only wh
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from secrets import token_hex
 from typing import Any, Generic, TypeVar, cast
 
@@ -30,15 +33,23 @@ import msgspec
 from .._client_base import ClientBase
 from .._connection.breaker import ANSWER_SECONDS
 from .._connection.calls import now_s
-from .._values import as_type, computed
-from ..errors import MufakatError, OutcomeUnknown, Refused, VersionMismatch
+from ..errors import MufakatError, OutcomeUnknown, Refused, Unavailable, VersionMismatch
 from ..locks import DRIFT_SHARE
-from .source_keys import SourceKey
+from .cached_call import CachedCall
+from .renewing import LEASE_SECONDS, Renewal
+from .results import NotRestorable
 
+#: The longest fill lease that the cluster grants, and the longest time for which a lease is renewed.
+LEASE_SECONDS_MAX = 300.0
 #: Duration of one long poll for a value that another caller is computing.
 WAIT_SECONDS = 10.0
-#: If the key is invalidated during the computation, the value is computed again, up to this many times in total.
-COMPUTED_MAX = 3
+#: After this many fills without a value, including its own, a caller stops using the cache.
+FAILED_FILLS_MAX = 2
+#: How long a caller waits for the second fill. A function that has just failed will probably fail again.
+PATIENCE_SECONDS = 3.0
+#: A caller deletes at most this many values of the wrong type, and repeats at most this many reads that timed out
+#: because its own event loop was blocked.
+REPEATS_MAX = 3
 #: A larger value is stored only with `required=True`. Reading it could take so long that it would look like an
 #: outage, and then all keys would bypass the cache.
 OPTIONAL_BYTES_MAX = 4 << 20
@@ -57,64 +68,63 @@ class Hit:
     version: int
 
 
+@dataclass(frozen=True, slots=True)
+class Lease:
+    token: int
+    #: False if some node runs a release that cannot renew a lease.
+    is_renewable: bool
+
+
 class Filling(Generic[Value]):
-    """One call of `Cache.get_or_set`.
+    """Runs one `CachedCall`. `load` computes the value."""
 
-    Args:
-        name: the cache key, including the prefix.
-        load: the function that computes the value.
-        kind: the type to convert the value to.
-        lease: seconds that `load` may take.
-        put_fields: further fields of the `cache.put` request.
-        required: raise an error if the cache is unavailable.
-        source: the key whose changes invalidate the value; see `key_templates`.
-    """
-
-    def __init__(
-        self,
-        client: ClientBase,
-        name: str,
-        load: Callable[[], Awaitable[Value]],
-        kind: Any,
-        *,
-        lease: float,
-        put_fields: Mapping[str, Any],
-        required: bool,
-        source: SourceKey | None = None,
-    ) -> None:
+    def __init__(self, client: ClientBase, call: CachedCall, load: Callable[[], Awaitable[Value]]) -> None:
         self._client = client
         # Read `calls` before `cache_breaker`. In a new event loop, reading `calls` creates a new circuit breaker.
         self._calls = client.calls
         self._breaker = client.cache_breaker
-        self._name = name
+        self._call = call
+        self._name = call.name
         self._load = load
-        self._kind = kind
-        self._lease_seconds = lease
-        self._put_fields = put_fields
-        self._is_required = required
-        self._source = source
+        self._lease_seconds = call.lease or LEASE_SECONDS
+        self._is_required = call.is_required
+        self._source = call.source
+        self._failed_fills = self._repeats = 0
+        #: The fill of another caller that this caller waits for, and the time at which it stops waiting.
+        self._awaited: int | None = None
+        self._until_s = 0.0 if call.is_nested else inf
 
     async def value(self) -> Value:
         """Returns the cached or computed value. `Cache.get_or_set` lists the errors."""
-        for count in itertools.count(1):
-            found = await self._find() if count <= COMPUTED_MAX else None
-            if found is None:
-                return self._in_json(await self._load())[1]
+        #: A result of this call that was not stored, because the key changed during the computation.
+        rejected: list[Value] = []
+        while (found := await self._find()) is not None:
             if isinstance(found, Hit):
                 with suppress(msgspec.ValidationError):
-                    return cast(Value, as_type(found.value, self._kind))
+                    return cast(Value, self._call.result.restore(found.value))
                 # The value has the wrong type; another version of the program probably stored it. Compute it again.
+                if not self._may_repeat():
+                    break
                 await self._remove(found.version)
-                continue
-            value, is_final = await self._fill(found)
-            if is_final or count == COMPUTED_MAX:
-                return value
-        raise AssertionError("unreachable")
+            elif rejected and self._failed_fills >= FAILED_FILLS_MAX:
+                self._start(self._release_lease(found.token))
+                break
+            else:
+                value, is_final = await self._fill(found)
+                self._failed_fills += 1
+                if is_final or self._failed_fills >= FAILED_FILLS_MAX:
+                    return value
+                rejected.append(value)
+        return rejected[-1] if rejected else self._in_json(await self._load())[1]
+
+    def _may_repeat(self) -> bool:
+        self._repeats += 1
+        return self._repeats <= REPEATS_MAX
 
     # Reading
 
-    async def _find(self) -> Hit | int | None:
-        """Returns a hit or the number of a granted fill lease. None means that the cache cannot be used."""
+    async def _find(self) -> Hit | Lease | None:
+        """Returns a hit or a granted fill lease. None means that this call does not use the cache."""
         refused = self._client.refused_values
         if not self._is_required and (not self._breaker.is_available or self._name in refused):
             return None
@@ -125,24 +135,41 @@ class Filling(Generic[Value]):
             except (MufakatError, UnicodeEncodeError) as error:
                 if self._is_required:
                     raise
-                self._client.refused_values.on_error(self._name, error)
+                is_timeout = isinstance(error, Unavailable | OutcomeUnknown)
+                if is_timeout and self._breaker.is_available and self._may_repeat():
+                    continue
+                refused.on_error(self._name, error)
                 return None
             if answer["hit"]:
                 return Hit(answer["val"], int(answer["version"]))
+            self._count_failure(answer)
             if answer.get("lease") is not None:
-                lease = int(answer["lease"])
+                self._awaited = None
+                lease = Lease(int(answer["lease"]), is_renewable="fill" in answer)
                 if self._is_required or refused.may_try(self._name):
                     return lease
                 # An earlier value was rejected, e.g. as too large. It is too soon to try again, so store nothing.
-                self._start(self._release_lease(lease))
+                self._start(self._release_lease(lease.token))
                 return None
-            wait = WAIT_SECONDS
+            wait = min(WAIT_SECONDS, self._until_s - now_s())
+            if wait <= 0 or self._failed_fills >= FAILED_FILLS_MAX:
+                return None
+
+    def _count_failure(self, answer: Mapping[str, Any]) -> None:
+        """Counts the awaited fill as failed if the response names another one. Older nodes name none."""
+        before, self._awaited = self._awaited, answer.get("fill", self._awaited)
+        if before not in (None, self._awaited):
+            self._failed_fills += 1
+            if not answer.get("expired"):
+                self._until_s = now_s() + PATIENCE_SECONDS
 
     async def _read(self, wait: float) -> dict[str, Any]:
         """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
         # The suffix makes the cluster remember a change of the source key during the computation.
         key = token_hex(16) + ("" if self._source is None else self._source.announcement)
         body = {"key": self._name, "wait": wait, "lease_ttl": self._lease_seconds}
+        if wait and self._awaited is not None:
+            body["fill"] = self._awaited
         undo = partial(self._undo, key)
         try:
             if not wait:
@@ -170,14 +197,20 @@ class Filling(Generic[Value]):
 
     # Computing
 
-    async def _fill(self, lease: int) -> tuple[Value, bool]:
+    async def _fill(self, granted: Lease) -> tuple[Value, bool]:
         """Computes and stores the value. Returns (value, is_final). It is not final if the key changed meanwhile."""
-        begun_s = now_s()
+        begun_s, lease = now_s(), granted.token
+        allowed_s = (self._call.lease or LEASE_SECONDS_MAX) if granted.is_renewable else self._lease_seconds
+        renewal = Renewal(self._client, self._name, lease, allowed_s)
         try:
+            if granted.is_renewable:
+                await renewal.start()
             made, value = self._in_json(await self._load())
         except BaseException:
             self._start(self._release_lease(lease))
             raise
+        finally:
+            renewal.end()
         if made is None:
             self._start(self._release_lease(lease))
             return value, True
@@ -189,17 +222,21 @@ class Filling(Generic[Value]):
         error = putting.result() if putting.done() else None
         if isinstance(error, VersionMismatch):
             took_s = now_s() - begun_s
-            if took_s < self._lease_seconds * (1 - DRIFT_SHARE):
+            if took_s < allowed_s * (1 - DRIFT_SHARE):
                 return value, False
-            warning = "%r is not cached: it took %.1f s to compute, but its lease is %g s. Pass a longer `lease`."
-            logger.warning(warning, self._name, took_s, self._lease_seconds)
+            warning = "%r is not cached: it took %.1f s to compute, but its lease is %g s.%s"
+            advice = " Pass a longer `lease`." if allowed_s < LEASE_SECONDS_MAX else ""
+            logger.warning(warning, self._name, took_s, allowed_s, advice)
         elif error is not None and self._is_required:
             raise error
         return value, True
 
     def _in_json(self, loaded: Value) -> tuple[bytes | None, Value]:
         """Returns the JSON to store (None if the value cannot be stored) and the value for the caller."""
-        value, encoded = computed(loaded, self._kind)
+        value, encoded = self._call.result.computed(loaded)
+        if isinstance(encoded, NotRestorable):
+            self._client.refused_values.on_changed_type(self._name, encoded)
+            return None, value
         if isinstance(encoded, bytes):
             if self._is_required or len(encoded) <= OPTIONAL_BYTES_MAX:
                 return encoded, value
@@ -212,7 +249,7 @@ class Filling(Generic[Value]):
     async def _put(self, lease: int, made: bytes) -> MufakatError | None:
         """Stores the value, or returns the error. `VersionMismatch` means that the lease is no longer valid."""
         try:
-            await self._store({"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._put_fields})
+            await self._store({"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._call.put_fields})
         except VersionMismatch as error:
             return error
         except MufakatError as error:
@@ -220,19 +257,23 @@ class Filling(Generic[Value]):
             self._start(self._release_lease(lease))
             return error
         self._client.refused_values.on_stored(self._name)
+        if self._source is not None:
+            self._source.is_written_by_call = False
         return None
 
     async def _store(self, body: Mapping[str, Any]) -> None:
         """Sends the put. Omits the key tag if the limit of tags or the token's prefixes forbid it."""
+        # Do not wait for room in a full cache, because other callers wait for the lease.
+        put = partial(self._calls.ask, "cache.put", final=("quota",))
         if self._source is not None:
             try:
-                await self._calls.ask("cache.put", {**body, "tags": [*body.get("tags", ()), self._source.tag]})
+                await put({**body, "tags": [*body.get("tags", ()), self._source.tag]})
             except Refused as error:
                 if error.reason not in ("bad_request", "forbidden"):
                     raise
             else:
                 return
-        await self._calls.ask("cache.put", body)
+        await put(body)
 
     # Releasing unused leases
 

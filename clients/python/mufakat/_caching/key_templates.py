@@ -1,4 +1,4 @@
-"""Builds the cache keys of `Cache.cached` from a template and the arguments of a call.
+"""Builds the cache keys and tags of `Cache.cached` from templates and the arguments of a call.
 
 If the cache has a prefix or the template has literal text ("user:{id}"), the key is formatted exactly as written,
 so other code can use it too. A template with only placeholders ("{id}") could collide with that of another function.
@@ -12,25 +12,34 @@ import inspect
 import logging
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from string import Formatter
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from .source_keys import SourceKey
+from .cached_call import SourceKey
 
 #: A generated key that is longer than this is replaced by its hash, to stay within the cluster's key length limit.
 GENERATED_CHARACTERS_MAX = 200
+#: The cluster's limits for the tags of a value: their number, and by default the size of each.
+TAGS_MAX = 16
+TAG_BYTES_MAX = 256
+
+#: Finds the memory address in the default text of an object. A later object may get the same address.
+_find_address = re.compile(r" at 0x[0-9a-fA-F]{4,}[>;,)]").search
+_find_control = re.compile(r"[\x00-\x1f\x7f-\x9f\ufeff\ud800-\udfff]").search
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class CallKey(NamedTuple):
-    """The cache key of one call, without the prefix."""
+    """The cache key of one call, without the prefix, and the tags of its value."""
 
     name: str
+    tags: Sequence[str]
     #: The formatted template, if `name` is a generated key.
     source: SourceKey | None = None
 
@@ -45,11 +54,20 @@ class _Placeholder(NamedTuple):
     def value(self, arguments: Mapping[str, Any]) -> Any:
         return Formatter().get_field(self.field, (), arguments)[0]
 
+    @property
+    def argument(self) -> str:
+        return re.split(r"[.[]", self.field)[0]
+
+    def text(self, arguments: Mapping[str, Any]) -> str:
+        converted = Formatter().convert_field(self.value(arguments), self.conversion)
+        return format(converted, self.specification.format_map(arguments))
+
     def typed_text(self, arguments: Mapping[str, Any]) -> str:
-        value = self.value(arguments)
-        text = format(Formatter().convert_field(value, self.conversion), self.specification.format_map(arguments))
         # The quotes keep a comma in one argument from looking like the start of the next argument.
-        return f"{type(value).__qualname__}:{text!r}"
+        return f"{type(self.value(arguments)).__qualname__}:{self.text(arguments)!r}"
+
+    def has_address(self, arguments: Mapping[str, Any]) -> bool:
+        return not isinstance(self.value(arguments), str) and _find_address(self.text(arguments)) is not None
 
     def looks_like_none(self, arguments: Mapping[str, Any]) -> bool:
         """Returns True if the value is the string "None", and the template does not put it in quotes."""
@@ -58,25 +76,25 @@ class _Placeholder(NamedTuple):
 
 
 class KeyTemplate:
-    """The `key` of one cached function.
+    """The `key` and `tags` of one cached function.
 
     Raises:
         ValueError: the template names an argument that the function does not have.
     """
 
-    def __init__(self, function: Callable[..., Any], template: str, *, prefix: str) -> None:
-        parts = [*Formatter().parse(template)]
+    def __init__(self, function: Callable[..., Any], template: str, tags: Sequence[str], *, prefix: str) -> None:
         self._template = template
-        self._signature = inspect.signature(function)
+        self._signature = _signature_of(function)
         self._function_name = _name_of(function)
-        self._placeholders = [
-            _Placeholder(field, conversion, specification or "")
-            for _, field, specification, conversion in parts
-            if field is not None
-        ]
+        self._placeholders = _placeholders_in(template)
         self._check_placeholders()
-        literals = tuple(literal for literal, *_ in parts)
+        self._tags = tuple(tags)
+        self._tag_templates = [*filter(self._is_template, self._tags)]
+        literals = tuple(literal for literal, *_ in Formatter().parse(template))
         self._is_generated = bool(self._placeholders) and not prefix and not any(literals)
+        #: Concurrent calls with one key share their source key, because any of them may get the next lease.
+        self._sources: WeakValueDictionary[str, SourceKey] = WeakValueDictionary()
+        self._has_warned = False
         if not self._is_generated and not any(map(str.isalnum, "".join(literals))):
             self._warn_if_shared(prefix, literals)
 
@@ -84,24 +102,80 @@ class KeyTemplate:
         """Returns the key for a call. Returns None if the result must not be cached."""
         bound = self._signature.bind(*args, **options)
         bound.apply_defaults()
-        plain = self._template.format_map(bound.arguments)
+        tags = self._filled_tags(bound.arguments) if self._tag_templates else self._tags
+        return None if tags is None else self._key_of(bound.arguments, tags)
+
+    def name_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> str | None:
+        """Returns the name of the key for a call. Needs only the arguments that the template names.
+
+        Raises:
+            TypeError: an argument is missing or unknown.
+        """
+        bound = self._signature.bind_partial(*args, **options)
+        bound.apply_defaults()
+        method = self._function_name.rpartition(".")[2]
+        owner = next((bound.arguments[each] for each in ("self", "cls") if each in bound.arguments), None)
+        if args and type(owner).__module__ == "builtins" and owner is not None and not isinstance(owner, type):
+            raise TypeError(f"`{method}.invalidate` is not bound: pass the object first, or name the arguments.")
+        for each in self._placeholders:
+            if each.argument not in bound.arguments:
+                raise TypeError(f"`{method}.invalidate` needs the argument `{each.argument}`, which `key` names.")
+        key = self._key_of(bound.arguments, ())
+        return None if key is None else key.name
+
+    def _key_of(self, arguments: Mapping[str, Any], tags: Sequence[str]) -> CallKey | None:
+        plain = self._template.format_map(arguments)
+        for each in self._placeholders if " at 0x" in plain else ():
+            if each.has_address(arguments):
+                example = f"{{{each.field}.id}}"
+                self._warn(f"{{{each.field}}} is only a memory address. Name an attribute in `key`, like {example}.")
+                return None
         if self._is_generated:
-            texts = ",".join(each.typed_text(bound.arguments) for each in self._placeholders)
+            texts = ",".join(each.typed_text(arguments) for each in self._placeholders)
             key = f"{self._function_name}({texts})"
             name = key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
-            return CallKey(name, SourceKey(plain))
+            return CallKey(name, tags, self._sources.setdefault(name, SourceKey(plain)))
         # Do not cache a call with the string "None" as an argument: its key would equal the key for the value None.
         # Do not give it another key either: code that builds the key from the template could not delete that entry.
-        if any(each.looks_like_none(bound.arguments) for each in self._placeholders):
+        if any(each.looks_like_none(arguments) for each in self._placeholders):
             return None
-        return CallKey(plain)
+        return CallKey(plain, tags)
+
+    def _is_template(self, tag: str) -> bool:
+        """Returns True if the tag has placeholders, and each names an argument. Any other tag is plain text."""
+        with suppress(ValueError):
+            found = _placeholders_in(tag)
+            return bool(found) and all(each.argument in self._signature.parameters for each in found)
+        return False
+
+    def _filled_tags(self, arguments: Mapping[str, Any]) -> Sequence[str] | None:
+        """Returns the filled tags and the tags as written, because a program may invalidate either form. Returns
+        None if the value cannot have them all."""
+        try:
+            filled = [tag.format_map(arguments) for tag in self._tag_templates]
+        except Exception as error:
+            self._warn(f"its `tags` cannot be filled: {error!r}")
+            return None
+        tags = [*dict.fromkeys((*self._tags, *filled))]
+        if len(tags) > TAGS_MAX:
+            self._warn(f"it has more than {TAGS_MAX} tags. A tag with placeholders counts twice.")
+        elif any(_find_control(tag) or not 0 < len(tag.encode()) <= TAG_BYTES_MAX for tag in filled):
+            self._warn(f"a filled tag must have 1 to {TAG_BYTES_MAX} bytes, without control characters.")
+        else:
+            return tags
+        return None
+
+    def _warn(self, why: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            logger.warning("A call of %s is not cached: %s", self._function_name, why)
 
     def _check_placeholders(self) -> None:
-        for field, _, _ in self._placeholders:
-            if re.split(r"[.[]", field)[0] not in self._signature.parameters:
+        for each in self._placeholders:
+            if each.argument not in self._signature.parameters:
                 named = ", ".join(f"{{{name}}}" for name in self._signature.parameters) or "none"
                 raise ValueError(
-                    f"`key` names {{{field}}}, but the function has no such argument; available: {named}."
+                    f"`key` names {{{each.field}}}, but the function has no such argument; available: {named}."
                 )
 
     def _warn_if_shared(self, prefix: str, literals: tuple[str, ...]) -> None:
@@ -116,6 +190,23 @@ class KeyTemplate:
 
 #: Templates without a word, like "{a}:{b}", easily collide. Maps (prefix, literal text) to the first such template.
 _without_words: WeakValueDictionary[tuple[str, tuple[str, ...]], KeyTemplate] = WeakValueDictionary()
+
+
+def _placeholders_in(template: str) -> list[_Placeholder]:
+    return [
+        _Placeholder(field, conversion, specification or "")
+        for _, field, specification, conversion in Formatter().parse(template)
+        if field is not None
+    ]
+
+
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # By default, an annotation with a name that only type checkers import would raise an error.
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
 
 
 def _name_of(function: Callable[..., Any]) -> str:

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from _thread import RLock
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from math import inf
-from threading import Lock
 from typing import Any, NamedTuple
 
 import mufakat
@@ -86,7 +86,8 @@ class Prefetcher:
         self._polls: dict[str, Poll] = {}
         self._buffer: deque[mufakat.Message[Any]] = deque()
         #: Ensures that no message is buffered for a queue that is being removed from the wait list.
-        self._lock = Lock()
+        #: gevent does not replace this class, so the lock works between a greenlet and the client's thread.
+        self._lock = RLock()
         self._consumers: dict[str, Consumer] = {}
         #: The tasks of the polls, including cancelled polls. Only the client's thread uses this set.
         self._polling: set[asyncio.Task[Any]] = set()

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine, Mapping
+from math import inf
 from typing import Any, TypeVar
 
 from ..backoff import Backoff
@@ -32,6 +33,11 @@ NODE_TIMEOUT_SECONDS = 0.25
 PROBE_AFTER_SECONDS = 0.2
 #: Delay between probes. It grows while probes fail, to limit the load: during an outage, every client is probing.
 PROBE_BACKOFF = Backoff(first=PROBE_AFTER_SECONDS, factor=1.5, longest=2.0)
+
+#: A timer that is this late shows that the event loop was blocked. Timeouts then say nothing about the group.
+BLOCKED_SECONDS = 0.3
+#: Interval of that timer, which runs while requests are pending.
+TICK_SECONDS = 0.1
 
 #: These error reasons count as an outage, because every request of this client would fail in the same way.
 CLIENT_WIDE_REASONS = ("unauthenticated", "forbidden", "no_such_route")
@@ -65,6 +71,9 @@ class Breaker:
         self._probe_task: asyncio.Task[None] | None = None
         #: True while a probe is in flight.
         self._is_probe_pending = False
+        #: Number of pending requests, and number of times that the event loop was blocked during a request.
+        self._pending = self._blocks = 0
+        self._is_ticking = False
 
     @property
     def is_available(self) -> bool:
@@ -95,14 +104,17 @@ class Breaker:
             MufakatError: see `Calls.ask`.
         """
         self._check()
+        blocks = self._begin_request()
         try:
             return await self._calls.ask(
                 operation, body, changes=changes, key=key, undo=undo, each=NODE_TIMEOUT_SECONDS
             )
         except MufakatError as error:
-            if _is_outage(error):
+            if _is_outage(error) and not self._is_own_fault(error, blocks):
                 self._on_outage(error)
             raise
+        finally:
+            self._pending -= 1
 
     async def run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Runs a coroutine that may wait for other clients, and cancels it if the group becomes unavailable.
@@ -140,6 +152,24 @@ class Breaker:
             self._start_probing()
             raise Unavailable(f"{self._name} is unavailable.")
 
+    def _begin_request(self) -> int:
+        """Returns the argument `blocks` of `_is_own_fault`. The caller must decrement `_pending` at the end."""
+        self._pending += 1
+        if not self._is_ticking:
+            self._tick(inf)
+        return self._blocks
+
+    def _tick(self, due_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        self._blocks += loop.time() - due_s >= BLOCKED_SECONDS
+        self._is_ticking = self._pending > 0
+        if self._is_ticking:
+            loop.call_later(TICK_SECONDS, self._tick, loop.time() + TICK_SECONDS)
+
+    def _is_own_fault(self, error: MufakatError, blocks: int) -> bool:
+        """Returns True if the request may have failed only because this process did not read the response in time."""
+        return self._blocks != blocks and error.reason in ("", "outcome_unknown")
+
     def _on_slow_call(self, waiting: asyncio.Timeout) -> None:
         if self.is_available:
             self._slow_calls.add(waiting)
@@ -153,16 +183,22 @@ class Breaker:
 
     async def _probe(self) -> None:
         """Sends probes for as long as a slow call is waiting or the group is unavailable."""
-        attempt = 1
+        attempt, was_blocked = 1, False
         while (self._slow_calls or not self.is_available) and not self._calls.nodes.is_closed:
             self._is_probe_pending = True
+            blocks = self._begin_request()
             try:
                 await self._send_probe()
                 error = None
             except MufakatError as refused:
+                if self._is_own_fault(refused, blocks) and not was_blocked:
+                    was_blocked = True
+                    continue
                 error = refused if _is_outage(refused) else None
             finally:
                 self._is_probe_pending = False
+                self._pending -= 1
+            was_blocked = False
             if error is None:
                 self._on_probe_succeeded()
             else:
@@ -218,6 +254,7 @@ class RejectedKeys:
     def __init__(self) -> None:
         #: Maps each key to the time of the next allowed attempt.
         self._until_s: dict[str, float] = {}
+        self._warnings: set[str] = set()
 
     def __contains__(self, name: str) -> bool:
         """Returns True if the key was rejected recently."""
@@ -237,8 +274,18 @@ class RejectedKeys:
             return
         if name not in self._until_s:
             logger.warning("%r is not cached, so each caller computes it: %s", name, error)
-            if len(self._until_s) >= REFUSED_MAX:
-                del self._until_s[next(iter(self._until_s))]
+        self._remember(name)
+
+    def on_changed_type(self, name: str, error: Exception) -> None:
+        """Like `on_error`, but warns only once for all keys of a function."""
+        if str(error) not in self._warnings and len(self._warnings) < REFUSED_MAX:
+            self._warnings.add(str(error))
+            logger.warning("%s", error)
+        self._remember(name)
+
+    def _remember(self, name: str) -> None:
+        if name not in self._until_s and len(self._until_s) >= REFUSED_MAX:
+            del self._until_s[next(iter(self._until_s))]
         self._until_s[name] = now_s() + REFUSED_SECONDS
 
     def on_stored(self, name: str) -> None:

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Container, Mapping
+from dataclasses import dataclass, replace
 from itertools import count
 from math import inf
 from secrets import token_hex
@@ -23,11 +23,13 @@ from typing import Any
 
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
-from .link import Answer, NodeLost, Undo, Unreachable
+from .link import ANSWER_SECONDS, Answer, NodeLost, Undo, Unreachable
 from .nodes import Link, Nodes
 
 #: An attempt's own timeout ends this long after the deadline of its call, because only a cancelled attempt is undone.
 OVERRUN_SECONDS = 0.05
+#: A node may take this much longer to reject a request than it took the last time.
+LATE_SECONDS = 0.3
 #: Delay before `ask_until_answered` repeats a call that has timed out.
 RETRY_PAUSE_SECONDS = 1.0
 #: Smallest `wait` of a retry. A `wait` of 0 means "do not block", which the cluster treats as a different request.
@@ -58,6 +60,8 @@ class FailedAttempt:
     is_unknown: bool = False
     #: Delay that the cluster requests before the next attempt.
     pause_s: float = 0.0
+    #: Time that the node took to reject the request.
+    took_s: float = 0.0
 
 
 class Calls:
@@ -85,6 +89,7 @@ class Calls:
         key: str | None = None,
         undo: Undo | None = None,
         each: float = inf,
+        final: Container[str] = (),
     ) -> dict[str, Any]:
         """Calls an operation and returns the response body, in which `ok` may be false.
 
@@ -95,6 +100,7 @@ class Calls:
             undo: called with a response that arrives after the call was cancelled, for example to release a lock.
             each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried. By
                 default, the call stays with a slow node until that node fails or is silent.
+            final: error reasons that are not retried, although a later attempt might succeed.
 
         Raises:
             MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
@@ -115,7 +121,7 @@ class Calls:
                 if not isinstance(found, FailedAttempt):
                     return found
                 tried = found
-            return await self._retry(operation, body, group, wait, key, undo, each, tried, until_s)
+            return await self._retry(operation, body, group, wait, key, undo, each, final, tried, until_s)
         finally:
             self._pending -= 1
             if self._idle is not None and not self._pending:
@@ -164,21 +170,27 @@ class Calls:
         key: str | None,
         undo: Undo | None,
         each: float,
+        final: Container[str],
         tried: FailedAttempt | None,
         until_s: float,
     ) -> dict[str, Any]:
         """Retries until a response arrives. At the deadline, cancels the pending request and raises an error."""
         loop = asyncio.get_running_loop()
         is_unknown = is_in_flight = False
+        #: The last response that has reported a lost majority. It explains more than a refused connection.
+        no_majority: FailedAttempt | None = None
         try:
             async with asyncio.timeout_at(until_s):
                 for attempt in count(1):
                     if tried is not None:
                         is_unknown |= tried.is_unknown
+                        no_majority = tried if tried.error.reason == "no_quorum" else no_majority
                         left_s = until_s - loop.time()
-                        # Shorten the backoff near the deadline, so that the call does not give up early.
-                        pause_s = max(min(BETWEEN_CALLS.delay(attempt), left_s / 2), tried.pause_s)
-                        if self.nodes.is_closed or left_s < BETWEEN_CALLS.first or pause_s >= left_s:
+                        if key is not None and not is_unknown and tried is no_majority:
+                            # The deadline would cut off the next response, and so make the outcome unknown.
+                            left_s -= tried.took_s + LATE_SECONDS
+                        pause_s = _pause_s(attempt, tried, left_s)
+                        if pause_s is None or self.nodes.is_closed or tried.error.reason in final:
                             break
                         await asyncio.sleep(pause_s)
                     try:
@@ -198,15 +210,7 @@ class Calls:
                     tried, is_in_flight = found, False
         except TimeoutError:
             is_unknown |= is_in_flight
-        if is_unknown and key is not None:
-            raise OutcomeUnknown(
-                f"The outcome of `{operation}` is unknown: it may have been executed, or may still be. "
-                "Check the state before you repeat it.",
-                reason="outcome_unknown",
-            )
-        if tried is None:
-            raise Unavailable(f"No node of `{group}` can be reached (timed out).")
-        raise tried.error
+        raise _last_error(operation, tried, no_majority, is_unknown=is_unknown and key is not None)
 
     async def _try(
         self,
@@ -220,11 +224,14 @@ class Calls:
         wait: float,
     ) -> dict[str, Any] | FailedAttempt:
         """Sends the request to one node. Returns the response body or a retryable failure. Other errors raise."""
+        began_s = now_s()
         try:
             answer = await link.ask(operation, body, key, seconds, undo, wait)
         except NodeLost as lost:
             return self.on_lost(group, link, lost)
-        return answer.body if answer.status == 200 else self.classify(group, link, answer)
+        if answer.status == 200:
+            return answer.body
+        return replace(self.classify(group, link, answer), took_s=min(now_s() - began_s, ANSWER_SECONDS))
 
     def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
         self.nodes.avoid(group, link)
@@ -247,3 +254,25 @@ class Calls:
             return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."))
         raise error_of(body)
 
+
+def _pause_s(attempt: int, tried: FailedAttempt, left_s: float) -> float | None:
+    """Returns the delay before the next attempt, or None if that attempt cannot start within `left_s`."""
+    # Shorten the backoff near the deadline, so that the call does not give up early.
+    pause_s = max(min(BETWEEN_CALLS.delay(attempt), left_s / 2), tried.pause_s)
+    return None if left_s < BETWEEN_CALLS.first or pause_s >= left_s else pause_s
+
+
+def _last_error(
+    operation: str, tried: FailedAttempt | None, no_majority: FailedAttempt | None, *, is_unknown: bool
+) -> MufakatError:
+    """Returns the error of a call that has used up its time."""
+    if is_unknown:
+        cause = "" if no_majority is None else f" {no_majority.error}"
+        return OutcomeUnknown(
+            f"The outcome of `{operation}` is unknown: it may have been executed, or may still be. "
+            f"Check the state before you repeat it.{cause}",
+            reason="outcome_unknown",
+        )
+    if tried is None:
+        return Unavailable(f"No node of `{operation.partition('.')[0]}` can be reached (timed out).")
+    return tried.error if tried.error.reason or no_majority is None else no_majority.error

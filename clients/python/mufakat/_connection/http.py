@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from io import BytesIO
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from aiohttp import (
@@ -64,10 +64,17 @@ GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
     "admin.hash", "admin.limits", "admin.connections", "cache.elements", "cache.eviction", "cache.largest",
-    "cache.slowlog",
+    "cache.slowlog", "lock.watch",
 })  # fmt: skip
 
 _json = msgspec.json
+
+
+class Sessions(NamedTuple):
+    """The connection pools for requests that a node answers at once, and for requests that wait."""
+
+    quick: ClientSession
+    polling: ClientSession
 
 
 class HttpLink:
@@ -75,7 +82,7 @@ class HttpLink:
 
     def __init__(
         self,
-        session: ClientSession,
+        sessions: Sessions,
         address: str,
         headers: Mapping[str, str],
         groups: frozenset[str],
@@ -87,7 +94,7 @@ class HttpLink:
         self.groups = groups
         self.site: Mapping[str, Sequence[str]] = {}
         self.is_open: bool = True
-        self._session = session
+        self._sessions = sessions
         self._headers = headers
         self._read = Reader(parse_float).body
         self._events: set[HttpEvents] = set()
@@ -125,7 +132,7 @@ class HttpLink:
         headers = {} if key is None else {"Idempotency-Key": key}
         headers["Mufakat-Timeout-Ms"] = str(timeout_ms(seconds))
         # Encode outside the `try`, so that an invalid body raises its own error instead of `NodeLost`.
-        request = self.request(operation, body, headers)
+        request = self.request(operation, body, headers, waits=wait > 0)
         try:
             async with asyncio.timeout(seconds), self._while_alive(wait), request as response:
                 if response.status == 413 and response.content_type != "application/json":
@@ -163,7 +170,7 @@ class HttpLink:
     async def _probe(self) -> None:
         while self.is_open:
             with suppress(Unreachable):
-                node, _ = await _health(self._session, self.address, self._headers)
+                node, _ = await _health(self._sessions.quick, self.address, self._headers)
                 if node != self._node:
                     # A load balancer is in between. The health of one node says nothing about a request at another.
                     return
@@ -172,17 +179,18 @@ class HttpLink:
                         timeout.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
             await asyncio.sleep(PROBE_SECONDS)
 
-    def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
+    def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str], *, waits: bool) -> Any:
         """Returns the HTTP request for an operation, as an async context manager."""
         url = f"{self.address}/{operation.replace('.', '/')}"
+        session = self._sessions.polling if waits else self._sessions.quick
         timeout = ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
         if operation in GET_OPERATIONS:
             query = {name: str(value) for name, value in body.items()}
-            return self._session.get(url, params=query, headers={**self._headers, **headers}, timeout=timeout)
+            return session.get(url, params=query, headers={**self._headers, **headers}, timeout=timeout)
         sent = {**self._headers, **headers, "Content-Type": "application/json"}
         data = encode(body)
         content = BytesIO(data) if len(data) > WHOLE_BODY_BYTES_MAX else data
-        return self._session.post(url, data=content, headers=sent, timeout=timeout)
+        return session.post(url, data=content, headers=sent, timeout=timeout)
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
         """See `WebSocketLink.subscribe`."""
@@ -216,7 +224,7 @@ class HttpLink:
         self, events: HttpEvents, operation: str, body: Mapping[str, Any]
     ) -> AsyncIterator[dict[str, Any]]:
         try:
-            async with self.request(operation, body, {}) as response:
+            async with self.request(operation, body, {}, waits=True) as response:
                 if response.status != 200:
                     raise Ended(Answer(response.status, self._read(await response.read())))
                 async for event in _server_sent(response):
@@ -289,11 +297,11 @@ async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]
 
 
 async def open_http(
-    session: ClientSession, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
+    sessions: Sessions, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
 ) -> HttpLink:
     """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
-    node, groups = await _health(session, address, headers)
-    return HttpLink(session, address, headers, groups, parse_float, node)
+    node, groups = await _health(sessions.quick, address, headers)
+    return HttpLink(sessions, address, headers, groups, parse_float, node)
 
 
 async def _health(

@@ -15,11 +15,12 @@ from ssl import SSLContext
 from typing import Any
 from urllib.parse import urlsplit
 
-from aiohttp import ClientSession, TCPConnector, WSServerHandshakeError
+from aiohttp import ClientSession, WSServerHandshakeError
 
 from ..errors import Refused
-from .http import HttpLink, open_http
+from .http import HttpLink, Sessions, open_http
 from .link import OnLost, ParseFloat, Unreachable
+from .sessions import open_polling_session, open_session
 from .websocket import NoWebSocket, WebSocketLink, open_websocket
 
 #: A connection to one node.
@@ -68,6 +69,8 @@ class Nodes:
         self._trust = trust
         self._on_lost = on_lost
         self._session: ClientSession | None = None
+        #: A second pool for plain HTTP, so that renewals and acks never wait for a connection behind long polls.
+        self._polling: ClientSession | None = None
         #: The current node of each group.
         self._chosen: dict[str, Node] = {}
         self._finding: dict[str, asyncio.Task[Link]] = {}
@@ -148,9 +151,9 @@ class Nodes:
         if connecting:
             await asyncio.wait(connecting)
         await asyncio.gather(*(node.link.close() for node in self._nodes.values() if node.link is not None))
-        if self._session is not None:
-            await self._session.close()
-            self._session = None
+        sessions, self._session, self._polling = (self._session, self._polling), None, None
+        for session in filter(None, sessions):
+            await session.close()
 
     async def _find(self, group: str) -> Link:
         """Connects to a node of the group. If an attempt is slow, the next node is tried concurrently."""
@@ -214,7 +217,9 @@ class Nodes:
                     on_lost=self._on_lost,
                 )
             except NoWebSocket:
-                node.link = await open_http(self._session, node.address, self._headers, self._parse_float)
+                self._polling = self._polling or open_polling_session(self._trust)
+                sessions = Sessions(self._session, self._polling)
+                node.link = await open_http(sessions, node.address, self._headers, self._parse_float)
             except WSServerHandshakeError as error:
                 reason = "unauthenticated" if error.status == 401 else "forbidden"
                 raise Refused(_HANDSHAKE[error.status], reason=reason) from None
@@ -230,8 +235,3 @@ def _retrieve_exception(task: asyncio.Task[Any]) -> None:
     """Prevents asyncio's "exception was never retrieved" message if all callers of the task were cancelled."""
     if not task.cancelled():
         task.exception()
-
-
-def open_session(trust: SSLContext | None) -> ClientSession:
-    """Returns an HTTP session without a DNS cache, because a node may move to another IP address."""
-    return ClientSession(connector=TCPConnector(ssl=True if trust is None else trust, ttl_dns_cache=0))

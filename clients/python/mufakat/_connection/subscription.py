@@ -1,4 +1,4 @@
-"""A subscription (`queue.consume` or `cache.watch`) that moves to another node when its node fails."""
+"""A subscription (`queue.consume` or a watch) that moves to another node when its node fails."""
 
 from __future__ import annotations
 

@@ -8,11 +8,11 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from .. import caches
 from .._arguments import several
+from .._caching.cached_call import CachedCall
 from .._caching.key_templates import CallKey, KeyTemplate
-from .._caching.source_keys import running
+from .._caching.results import result_type_of
 from .._threads import Portal
-from .._values import computed, returned_by
-from ..caches import LEASE_SECONDS, Change, check_kept
+from ..caches import CachedFunction, Change, Versioned, check_kept
 
 Value = TypeVar("Value")
 Arguments = ParamSpec("Arguments")
@@ -34,6 +34,16 @@ class Cache:
     def get(self, key: str, *, type: Any = Any) -> Any:
         """Returns the value, or None if the key is absent."""
         return self._portal.run(self._cache.get(key, type=type))
+
+    @overload
+    def get_versioned(self, key: str) -> Versioned[Any]: ...
+
+    @overload
+    def get_versioned(self, key: str, *, type: type[Value]) -> Versioned[Value | None]: ...
+
+    def get_versioned(self, key: str, *, type: Any = Any) -> Versioned[Any]:
+        """Returns the value and its version. An absent key has None and the version 0."""
+        return self._portal.run(self._cache.get_versioned(key, type=type))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Returns a dict of the keys that exist and their values."""
@@ -78,9 +88,9 @@ class Cache:
         """Deletes a key. Returns False if the key was absent."""
         return self._portal.run(self._cache.delete(key, if_version=if_version))
 
-    def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+    def incr(self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None) -> int:
         """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
-        return self._portal.run(self._cache.incr(key, by, ttl=ttl))
+        return self._portal.run(self._cache.incr(key, by, ttl=ttl, initial_ttl=initial_ttl))
 
     def invalidate(self, tag: str) -> int:
         """Deletes all values with this tag, even outside this object's key prefix. Returns their number."""
@@ -94,22 +104,19 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
         type: Any = Any,
-        lease: float = LEASE_SECONDS,
+        lease: float | None = None,
         required: bool = False,
     ) -> Value:
         """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
-        kind = returned_by(load) if type is Any else type
-        return self._get_or_set(CallKey(key), load, kind, ttl=ttl, tags=tags, lease=lease, required=required)
+        call = self._cache._call_of(CallKey(key, tags), result_type_of(load, type), ttl, lease, required)
+        return self._fill(call, lambda: load(key))
 
-    def _get_or_set(
-        self, key: CallKey, load: Callable[[str], Value], kind: Any, *, required: bool, **how: Any
-    ) -> Value:
-        if self._portal.is_stopped and not required:
+    def _fill(self, call: CachedCall, load: Callable[[], Value]) -> Value:
+        if self._portal.is_stopped and not call.is_required:
             # The client is closed, so compute the value without caching it, as if the cluster were unavailable.
-            return cast(Value, computed(load(key.name), kind).value)
-        return self._portal.run_with(
-            lambda ask: self._cache._get_or_set(key, ask, kind, required=required, **how), load
-        )
+            return cast(Value, call.result.computed(load()).value)
+        with call:
+            return self._portal.run_with(lambda ask: self._cache._fill(call, ask), load)
 
     def cached(
         self,
@@ -118,26 +125,29 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
         type: Any = Any,
-        lease: float = LEASE_SECONDS,
+        lease: float | None = None,
         required: bool = False,
-    ) -> Callable[[Callable[Arguments, Value]], Callable[Arguments, Value]]:
+    ) -> Callable[[Callable[Arguments, Value]], CachedFunction[Arguments, Value, bool]]:
         """Returns a decorator that caches the results of a function."""
         check_kept(ttl, tags, lease)
-        how: dict[str, Any] = {"ttl": ttl, "tags": tags, "lease": lease, "required": required}
 
-        def decorate(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
-            template = KeyTemplate(function, key, prefix=self._cache._prefix)
+        def decorate(function: Callable[..., Any]) -> Any:
+            template = KeyTemplate(function, key, tags or (), prefix=self._cache._prefix)
 
             @functools.wraps(function)
-            def call(*args: Arguments.args, **options: Arguments.kwargs) -> Value:
-                kind = returned_by(function) if type is Any else type
-                name = template.key_of(args, options)
+            def cached_function(*args: Any, **options: Any) -> Any:
+                result, name = result_type_of(function, type), template.key_of(args, options)
                 if name is None:
-                    return cast(Value, computed(function(*args, **options), kind).value)
-                with running(name.source):
-                    return self._get_or_set(name, lambda _: function(*args, **options), kind, **how)
+                    return result.computed(function(*args, **options)).value
+                call = self._cache._call_of(name, result, ttl, lease, required)
+                return self._fill(call, lambda: function(*args, **options))
 
-            return call
+            def invalidate(*args: Any, **options: Any) -> bool:
+                name = template.name_of(args, options)
+                return name is not None and self.delete(name)
+
+            cast(Any, cached_function).invalidate = invalidate
+            return cached_function
 
         return decorate
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from contextlib import suppress
-from threading import Thread, current_thread
 from types import TracebackType
 
 import mufakat
 
+from .._locking.blocks import Blocks, generator_frame, unknown_block
+from .._owners import current_caller
 from .._threads import Portal
 from ..errors import LockLost, Unavailable
-from ..locks import lost_error
+from ..locks import LockHolder, lost_error
 
 
 class Held:
@@ -75,16 +77,15 @@ class Lock:
         self.key: str = lock.key
         self._portal = portal
         self._lock = lock
-        #: One `Held` per thread: a thread that lost the lock may still be inside its `with` when another enters.
-        self._entered: dict[Thread, Held] = {}
+        self._blocks: Blocks[Held] = Blocks()
 
     def acquire(self) -> Held:
         """Acquires the lock, and renews it until `Held.release` is called."""
         taken: list[mufakat.Held] = []
-        is_wanted = True
+        is_wanted, caller = True, current_caller()
 
         async def take() -> None:
-            taken.append(await self._lock.acquire())
+            taken.append(await self._lock._acquire_as(caller))
             if not is_wanted:
                 await give_back()
 
@@ -102,28 +103,39 @@ class Lock:
                 self._portal.begin(give_back())
             raise
 
+    def watch(self) -> Iterator[list[LockHolder]]:
+        """Yields the current holders of the lock, and yields them again after each change."""
+        return self._portal.each(self._lock.watch())
+
+    def separate(self) -> Lock:
+        """Returns a copy of this lock for one request. Any thread may enter it, and any other may exit it."""
+        return Lock(self._portal, self._lock.separate())
+
     def lead(self) -> Leadership:
         """Returns a context manager for leader election. It waits for the lock without a time limit."""
         return Leadership(self._portal, self._lock.for_leading())
 
     def __enter__(self) -> Held:
-        thread = current_thread()
-        # Do not call anything after `acquire`: a Ctrl-C during such a call would skip `__exit__` and leak the lock.
-        held = self._entered[thread] = self.acquire()
-        return held
+        caller, generator = current_caller(), generator_frame()
+        held = self.acquire()
+        try:
+            self._blocks.enter(held, caller, generator)
+            return held
+        except BaseException:
+            # After a Ctrl-C here, Python does not call `__exit__`.
+            held.release()
+            raise
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held = self._entered.pop(self._exiting_caller())
+        held, unused = self._blocks.exit(current_caller(), generator_frame())
+        for each in unused:
+            each.release()
+        if held is None:
+            raise unknown_block(self.key)
         if not held.release(done=self._lock.period is not None and error is None) and error is None:
             raise lost_error(self.key)
-
-    def _exiting_caller(self) -> Thread:
-        """Returns the current thread if it entered the `with`. Otherwise picks one that did, dead threads first."""
-        if current_thread() in self._entered:
-            return current_thread()
-        return min(tuple(self._entered), key=Thread.is_alive)
 
 
 class Leadership:

@@ -12,13 +12,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from _queue import Empty, SimpleQueue
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from inspect import CO_COROUTINE
 from itertools import islice
 from math import inf
-from threading import Event, Thread, get_ident
 from time import monotonic, sleep
 from types import FrameType
 from typing import Any, Self
@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 
 from .._client_base import ClientBase
 from .._connection.calls import Calls
+from .._system_threads import original, start_thread
 from ..errors import MufakatError
 from ..messages import EXTENDED_MAX, Message
 
@@ -60,7 +61,7 @@ class LoopWatch:
         self._client = client
         self._queues = queues
         self._loop = asyncio.get_running_loop()
-        self._loop_thread = get_ident()
+        self._loop_thread = original("_thread", "get_ident")()
         self._messages: WeakValueDictionary[int, Message[Any]] = WeakValueDictionary()
         self._starting = asyncio.Lock()
         self._is_open = True
@@ -78,7 +79,7 @@ class LoopWatch:
 
     def start_thread(self) -> None:
         """A simulation replaces this method, because the thread uses real time and real sockets."""
-        Thread(target=self._watch, name="mufakat watches the event loop", daemon=True).start()
+        start_thread(self._watch, "mufakat watches the event loop")
 
     def keep(self, *messages: Message[Any]) -> None:
         """Includes each message while it exists. That covers the time in which its ack waits for the loop."""
@@ -122,24 +123,24 @@ class LoopWatch:
         return [message for each in self._messages.valuerefs() if (message := each()) and not message.lost]
 
     def _watch(self) -> None:
-        answered = Event()
         while self._is_open or any(message.is_held for message in self._kept()):
             sleep(CHECK_SECONDS)
             if self._loop.is_closed():
                 return
             if self._messages:
-                answered.clear()
+                # Unlike `threading.Event`, this class is not replaced by gevent.
+                answered: SimpleQueue[None] = SimpleQueue()
                 # RuntimeError means that the loop has just been closed.
                 with suppress(RuntimeError):
-                    self._loop.call_soon_threadsafe(answered.set)
+                    self._loop.call_soon_threadsafe(answered.put, None)
                     self._stand_in_until(answered)
 
-    def _stand_in_until(self, answered: Event) -> None:
+    def _stand_in_until(self, answered: SimpleQueue[None]) -> None:
         asked_s = monotonic()
         #: The tasks that were running at the previous check, and at the last extension.
         seen: object = None
         extended_in: object = self
-        while not answered.wait(CHECK_SECONDS) and not self._loop.is_closed() and (messages := self._kept()):
+        while not _has_answered(answered) and not self._loop.is_closed() and (messages := self._kept()):
             task, now_s = asyncio.current_task(self._loop), monotonic()
             visibility = min(each.visibility or UNKNOWN_VISIBILITY_SECONDS for each in messages)
             visibility = min(visibility, *(each or inf for each in self._queues.values()))
@@ -182,6 +183,14 @@ class LoopWatch:
                 "`await asyncio.to_thread(...)`, or write the job without `async`",
                 names, frames[-1].f_code.co_filename, frames[-1].f_lineno,
             )  # fmt: skip
+
+
+def _has_answered(answered: SimpleQueue[None]) -> bool:
+    try:
+        answered.get(timeout=CHECK_SECONDS)
+    except Empty:
+        return False
+    return True
 
 
 async def _in_batches(requests: Iterable[Awaitable[object]]) -> None:

@@ -17,6 +17,8 @@ from contextlib import contextmanager, suppress
 from signal import SIG_DFL, SIGTERM
 from typing import NoReturn, Protocol
 
+from .._system_threads import original
+
 
 class Listener(Protocol):
     def on_sigterm(self) -> None:
@@ -87,7 +89,7 @@ def _notify(listener: Listener) -> None:
 
     listener.on_sigterm()
     # `threading` needs a lock that the interrupted code may hold.
-    _thread.start_new_thread(enforce, ())
+    original("_thread", "start_new_thread")(enforce, ())
 
 
 def _end_process() -> NoReturn:

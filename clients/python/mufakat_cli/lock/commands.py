@@ -11,6 +11,8 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import aclosing
+from dataclasses import asdict
 from functools import partial
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
@@ -28,7 +30,7 @@ from .periods import period_of
 from .wait_graph import WaitGraph, deadlock
 
 if TYPE_CHECKING:
-    from mufakat import Lock
+    from mufakat import Client, Lock
 
 #: The largest value of `--wait` that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
@@ -39,6 +41,10 @@ _PERIOD_START = click.option(
     metavar="HH:MM",
     help="Start time of a day, week or month, such as 12:00 for a job near midnight. For an hour, use :MM.",
 )
+_EVERY = click.option(
+    "--every", metavar="DURATION", help="Use intervals of this length as the periods, such as 15m, 6h or 2d."
+)
+_VALUE = click.option("--value", metavar="TEXT", default="", help="Text for `lock watch`, such as an address.")
 
 
 def _with_slots(command: Callable[..., None]) -> Callable[..., None]:
@@ -72,6 +78,8 @@ def command() -> None:
 @click.option("--owner", metavar="NAME", help="Owner name. Default: a new name for each call.")
 @click.option("--period", help="Like `run --once`: fail if the lock was released with --done in this period.")
 @_PERIOD_START
+@_EVERY
+@_VALUE
 @with_cluster_and_json
 def acquire_command(
     cluster: Cluster,
@@ -85,6 +93,8 @@ def acquire_command(
     owner: str | None,
     period: str | None,
     period_start: str | None,
+    every: str | None,
+    value: str,
 ) -> None:
     """Acquire the lock KEY and print its fencing token.
 
@@ -95,7 +105,9 @@ def acquire_command(
     fields: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
     if ttl is not None:
         fields["ttl"] = ttl
-    once = period_of(period, period_start)
+    if value:
+        fields["value"] = value
+    once = period_of(period, period_start, every)
     if slots is not None or take > 1:
         fields |= {"slots": slots, "take": take}
     # Ctrl-C is ignored once the lock is granted. Restore the current SIGINT handler when this command ends.
@@ -173,8 +185,35 @@ def status_command(cluster: Cluster, key: str) -> None:
             for each in response["waiters"]
         ]
         print_table(("", "OWNER", "MODE", "TOKEN", "TIME LEFT", "NODE"), rows)
+        for each in response["holders"]:
+            if "value" in each:
+                click.echo(visible(f"Value of {each['owner']}: {each['value']}"))
 
     cluster.print_response(response, show)
+
+
+@command.command("watch")
+@click.argument("key")
+@click.option("--count", type=click.IntRange(1), help="Exit after this many lines. Default: run until Ctrl-C.")
+@with_cluster_and_json
+def watch_command(cluster: Cluster, key: str, count: int | None) -> None:
+    """Print the holders of the lock KEY, and a new line after each change."""
+
+    async def follow(client: "Client") -> None:
+        left = count
+        async with aclosing(client.lock(key).watch()) as changes:
+            async for holders in changes:
+                rows = [asdict(each) for each in holders]
+                cluster.print_response({"ok": True, "key": key, "holders": rows}, partial(_print_holders, rows))
+                if left is not None and not (left := left - 1):
+                    return
+
+    cluster.run(follow)
+
+
+def _print_holders(holders: list[dict[str, Any]]) -> None:
+    texts = [f"{each['owner']} (token {each['token']}){each['value'] and ': '}{each['value']}" for each in holders]
+    click.echo(visible(", ".join(texts) or "free"))
 
 
 @command.command("list")
@@ -278,6 +317,8 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
     "as a date.",
 )
 @_PERIOD_START
+@_EVERY
+@_VALUE
 @with_cluster
 def run_command(
     cluster: Cluster,
@@ -292,6 +333,8 @@ def run_command(
     take: int,
     once: str | None,
     period_start: str | None,
+    every: str | None,
+    value: str,
 ) -> None:
     """Wait for the lock KEY, run COMMAND, and release the lock.
 
@@ -301,6 +344,7 @@ def run_command(
     With --once, COMMAND runs once per period (such as a day) across all hosts. After it has succeeded, later calls in
     that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Without
     --period-start, two calls close to the start of a period, such as at 23:50 and 00:05, count for the same period.
+    --every works like --once, for intervals such as 15m.
 
     The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
 
@@ -313,7 +357,7 @@ def run_command(
         2  wrong arguments
     """
     words = command_of(words)
-    period = period_of(once, period_start)
+    period = period_of(once, period_start, every)
     # Imported late, so that `--help` stays fast.
     from .running import NOT_ASKED, LockedCommand
 
@@ -327,11 +371,11 @@ def run_command(
         if also:
             return client.locks(key, *also, ttl=ttl, wait=wait, shared=shared)
         name = None if period is None else period.name
-        return client.lock(key, ttl=ttl, wait=wait, shared=shared, period=name, slots=slots, take=take)
+        return client.lock(key, ttl=ttl, wait=wait, shared=shared, period=name, slots=slots, take=take, value=value)
 
     try:
-        if also and (once or slots or take > 1):
-            raise ValueError("`--also` cannot be combined with --once or --slots.")
+        if also and (period or value or slots or take > 1):
+            raise ValueError("`--also` cannot be combined with --once, --every, --value or --slots.")
         lock_with(wait)
     except ValueError as error:
         raise click.UsageError(str(error)) from None

@@ -49,7 +49,14 @@ UNITS = {
 KEY_BYTES_MAX = 200
 #: Time to live of the lock `KEY:first-attempt`, and the longest wait for it.
 RECORD_SECONDS = 2.0
+#: The longest interval of `--every`. A lock remembers its last period for 400 days.
+EVERY_DAYS_MAX = 366
 
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_LIKE_A_DURATION = re.compile(
+    r"(\d{1,3}(?:[.,]\d+)? ?(?:ms|s|m|h|d|w|y|(?:sec|second|min|minute|hr|hour|day|week|month|year)s?) ?)+|\d+s",
+    re.IGNORECASE,
+)
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%S%z"
 _EARLY = " early"
 _POLLED = " polled"
@@ -70,8 +77,16 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-def period_of(given: str | None, start: str | None) -> "Period | None":
-    """Returns the period for `--once` (or `--period`) and `--period-start`. Raises `click.UsageError` if invalid."""
+def period_of(given: str | None, start: str | None, every: str | None = None) -> "Period | None":
+    """Returns the period for `--once` (or `--period`), `--period-start` and `--every`.
+
+    Raises:
+        click.UsageError: an option is invalid.
+    """
+    if every is not None:
+        if given is not None or start is not None:
+            raise click.UsageError("--every cannot be combined with --once, --period or --period-start.")
+        return Period(_name_of_interval(every, now()))
     if start is not None and given not in UNITS:
         raise click.UsageError("--period-start needs one of the periods hour, day, week and month.")
     if given is None:
@@ -83,7 +98,25 @@ def period_of(given: str | None, start: str | None) -> "Period | None":
             f"The period {given!r} has no number, so it would never change, and the job would run only once. Use "
             "hour, day, week or month, or a text such as a date."
         )
+    if _LIKE_A_DURATION.fullmatch(given):
+        warning = (
+            f"Warning: the period {given!r} is a label that never changes, so the job runs only once. To run it once "
+            "per interval, use --every, such as --every 15m."
+        )
+        click.echo(visible(warning), err=True)
     return Period(given)
+
+
+def _name_of_interval(every: str, moment: datetime) -> str:
+    """Returns the name of the interval that contains `moment`. Intervals are counted from 1970-01-01 00:00 UTC."""
+    if re.fullmatch(r"([0-9]{1,9}[smhd])+", every):
+        length = sum(int(count) * _SECONDS[unit] for count, unit in re.findall(r"(\d+)(.)", every))
+        if 0 < length <= EVERY_DAYS_MAX * _SECONDS["d"]:
+            start = datetime.fromtimestamp(moment.timestamp() // length * length, UTC)
+            return f"{start:%Y-%m-%dT%H:%M:%SZ}/PT{length}S"
+    raise click.UsageError(
+        f"--every is {every!r}. It must be a duration such as 30s, 15m, 1h30m or 2d, and at most {EVERY_DAYS_MAX}d."
+    )
 
 
 def _wall(unit: str, moment: datetime) -> datetime:

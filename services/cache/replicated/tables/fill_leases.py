@@ -20,9 +20,10 @@ from typing import Any
 
 import msgspec
 
+from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
 
-from .deadlines import Deadlines, sweep_time_ms
+from .deadlines import sweep_time_ms
 from .key_tags import announced_names
 
 #: A client may retry its request at other nodes. Up to this many extra nodes get the same lease; any more must wait.
@@ -64,6 +65,11 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
         """
         return claim == self.claim and (claim != "" or asker == self.asker)
 
+    @property
+    def sweep_order(self) -> tuple[int, int, str]:
+        """Of the leases that are due at the same time, the newest is removed first."""
+        return self.sweep_at, -self.token, self.key
+
     def grant_index_of(self, asker: str) -> int | None:
         """Returns the log index of the last grant to `asker`, if `asker` has the lease."""
         return self.told if asker == self.asker else dict(self.beside).get(asker)
@@ -73,7 +79,9 @@ class FillLeases:
     def __init__(self) -> None:
         #: Oldest first, so tokens increase. Includes expired leases that have not been removed yet.
         self.by_key: OrderedDict[str, FillLease] = OrderedDict()
-        self.deadlines = Deadlines()
+        #: The `sweep_order` of each lease. The order does not depend on when a lease was renewed, which a snapshot
+        #: does not record.
+        self.due: SortedSet[tuple[int, int, str]] = SortedSet()
         #: What the leases count in addition to their number, because of long keys.
         self.extra_weight = 0
         #: Each of the `announced_names` -> number of leases that have announced it.
@@ -101,9 +109,17 @@ class FillLeases:
     def _add(self, lease: FillLease) -> None:
         self.by_key[lease.key] = lease
         self.extra_weight += text_bytes(lease.key) // KEY_BYTES_PER_WEIGHT
-        self.deadlines.add(lease.key, lease.sweep_at, lease.token)
+        self.due.add(lease.sweep_order)
         for name in announced_names(lease.claim):
             self.announced[name] += 1
+
+    def renew(self, lease: FillLease, time_ms: int, lease_ms: int) -> None:
+        """Makes the lease end `lease_ms` after `time_ms`. It keeps its token, so invalidations still count."""
+        expires_at = time_ms + lease_ms
+        renewed = msgspec.structs.replace(lease, expires_at=expires_at, sweep_at=sweep_time_ms(time_ms, expires_at))
+        self.by_key[lease.key] = renewed
+        self.due.remove(lease.sweep_order)
+        self.due.add(renewed.sweep_order)
 
     def grant_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
         """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
@@ -134,7 +150,7 @@ class FillLeases:
         if lease is None:
             return False
         self.extra_weight -= text_bytes(key) // KEY_BYTES_PER_WEIGHT
-        self.deadlines.remove(key, lease.sweep_at, lease.token)
+        self.due.remove(lease.sweep_order)
         for name in announced_names(lease.claim):
             self.announced[name] -= 1
             if not self.announced[name]:
@@ -163,10 +179,15 @@ class FillLeases:
 
     def pop_due(self, time_ms: int) -> str | None:
         """Ends one lease that is due for removal, if there is one, and returns its key."""
-        key = self.deadlines.pop_due(time_ms)
-        if key is not None:
-            self.end(key)
-        return key
+        first = self.due.first()
+        if first is None or first[0] > time_ms:
+            return None
+        self.end(first[2])
+        return first[2]
+
+    def next_due_ms(self) -> int | None:
+        first = self.due.first() if self.by_key else None
+        return None if first is None else first[0]
 
     # Snapshots
 

@@ -1,0 +1,70 @@
+"""Describes one call of a cached function, and tracks the calls that are running in the current task or thread.
+
+The running calls reveal two things:
+- A nested call with the same key. It must not wait for the value, because the outer call waits for it.
+- A function that writes its own source key, such as "7" for `cached(key="{id}")`. Such a write rejects the result,
+  because it may be stale. The function would never be cached, so its next run ignores writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextvars import ContextVar, Token
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Any
+
+from .results import ResultType
+
+_running: ContextVar[tuple[CachedCall, ...]] = ContextVar("mufakat_cached_calls", default=())
+
+
+class SourceKey:
+    """The formatted template of the calls whose value is stored under one generated key."""
+
+    def __init__(self, key: str) -> None:
+        self.key = key
+        #: The cluster invalidates this *key tag* when the key changes.
+        self.tag = "mufakat:key:" + sha256(key.encode("utf-8", "surrogatepass")).hexdigest()[:32]
+        self.is_written_by_call = False
+
+    @property
+    def announcement(self) -> str:
+        """The end of the idempotency key of a read. It tells the cluster which changes must reject the result."""
+        return self.tag if self.is_written_by_call else "writes:" + self.tag
+
+
+@dataclass(eq=False, slots=True)
+class CachedCall:
+    """One call of `Cache.get_or_set` or of a cached function. It is running during its `with` block."""
+
+    #: The cache key, including the prefix.
+    name: str
+    result: ResultType
+    #: Further fields of the `cache.put` request.
+    put_fields: Mapping[str, Any]
+    #: The `lease` and `required` of `Cache.get_or_set`.
+    lease: float | None
+    is_required: bool
+    #: The key whose changes invalidate the value; see `key_templates`.
+    source: SourceKey | None = None
+    is_nested: bool = field(default=False, init=False)
+    _entered: Token[tuple[CachedCall, ...]] | None = field(default=None, init=False)
+
+    def __enter__(self) -> None:
+        # A task inherits the calls of its creator, and may outlive them.
+        outer = [each for each in _running.get() if each._entered is not None]
+        self.is_nested = any(each.name == self.name for each in outer)
+        self._entered = _running.set((*outer, self))
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        entered, self._entered = self._entered, None
+        # The garbage collector closes an abandoned coroutine in another context, which has nothing to reset.
+        if entered is not None and kind is not GeneratorExit:
+            _running.reset(entered)
+
+
+def note_write(name: str) -> None:
+    for call in _running.get():
+        if call.source is not None:
+            call.source.is_written_by_call |= call.source.key == name

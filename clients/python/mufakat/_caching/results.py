@@ -1,0 +1,233 @@
+"""Converts the result of a cached function to JSON and back, so that a miss returns the same form as a hit.
+
+The function's return annotation gives the type to restore. If JSON cannot restore a result, for example because it
+belongs to a subclass, the caller gets the result itself and nothing is stored.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Annotated, Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from .._encoding import NotFinite, decoded_with_non_finite, encode, encode_without_models, is_model
+from .._values import as_type
+
+#: Takes a part of a result and its restored form, which has another type. Returns True if that change is intended.
+MayChange = Callable[[Any, Any], bool]
+
+_BUILT_IN = frozenset({NoneType, bool, int, float, str, bytes, list, tuple, set, frozenset, dict})
+
+
+class NotRestorable(ValueError):
+    """A hit would differ from the result of the function."""
+
+
+class Computed(NamedTuple):
+    """The result of a cached function."""
+
+    #: The value to return to the caller.
+    value: Any
+    #: The value as JSON, or the error that prevents storing it.
+    encoded: bytes | Exception
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class ResultType:
+    """The type of the results of one function."""
+
+    #: The types to try, in order.
+    choices: tuple[Any, ...] = (Any,)
+    #: None allows every conversion.
+    may_change: MayChange | None = None
+    #: True if a result that does not match the type raises an error.
+    is_enforced: bool = True
+    function_name: str = "the function"
+
+    def restore(self, value: Any) -> Any:
+        """Converts decoded JSON to this type. Raises `msgspec.ValidationError` if it does not match."""
+        if len(self.choices) == 1:
+            return as_type(value, self.choices[0])
+        for choice in self.choices:
+            with suppress(Exception):
+                restored = as_type(value, choice)
+                # A conversion ignores unknown fields, so it would also accept another member of the union.
+                if msgspec.json.decode(encode(restored)) == value:
+                    return restored
+        raise msgspec.ValidationError("The value matches no member of the union.")
+
+    def computed(self, result: Any) -> Computed:
+        """Converts a result to the form that a hit would have, as far as JSON allows.
+
+        Raises:
+            msgspec.ValidationError: the result does not match an enforced type.
+        """
+        try:
+            encoded = encode_without_models(result)
+        except NotFinite as error:
+            return Computed(self._checked(result, decoded_with_non_finite(result), b"").value, error)
+        except (TypeError, ValueError, RecursionError):
+            return self._with_models(result)
+        return self._checked(result, msgspec.json.decode(encoded), encoded)
+
+    def _with_models(self, result: Any) -> Computed:
+        """Stores a result that contains pydantic models only if a hit returns the same models."""
+        try:
+            encoded = encode(result)
+        except (TypeError, ValueError, RecursionError) as error:
+            return Computed(result, error)
+        exact = dataclasses.replace(self, may_change=_never, is_enforced=False)
+        return exact._checked(result, msgspec.json.decode(encoded), encoded)
+
+    def _checked(self, result: Any, decoded: Any, encoded: bytes) -> Computed:
+        try:
+            restored = self.restore(decoded)
+        except Exception:
+            if self.is_enforced:
+                raise
+        else:
+            if self.may_change is None or _is_restored(result, restored, self.may_change):
+                return Computed(restored, encoded)
+        error = NotRestorable(
+            f"A result of {self.function_name} is not cached, because JSON cannot restore this "
+            f"{type(result).__qualname__}. Annotate its exact type with names that exist at run time."
+        )
+        return Computed(result, error)
+
+
+UNANNOTATED = ResultType()
+
+
+def _never(original: Any, restored: Any) -> bool:
+    return False
+
+
+def _to_built_in(original: Any, restored: Any) -> bool:
+    """Allows the usual effects of JSON, such as a tuple that becomes a list, or a date where the type is `Any`."""
+    return type(restored) in _BUILT_IN
+
+
+def _unless_subclass(original: Any, restored: Any) -> bool:
+    """Also allows a conversion to the annotated class, such as from a dict to a dataclass."""
+    return type(restored) in _BUILT_IN or not isinstance(original, type(restored))
+
+
+def _is_restored(result: Any, restored: Any, may_change: MayChange) -> bool:
+    pending = [(result, restored)]
+    while pending:
+        original, copy = pending.pop()
+        is_same_type = type(original) is type(copy)
+        if not is_same_type and not may_change(original, copy):
+            return False
+        parts, copied = _parts(original), _parts(copy)
+        if parts is None or copied is None:
+            if may_change is _never and original != copy:
+                return False
+        elif len(parts) != len(copied):
+            if may_change is _never:
+                return False
+        elif is_same_type or {type(original), type(copy)} <= _BUILT_IN or isinstance(original, type(copy)):
+            pending += zip(parts, copied, strict=True)
+    return True
+
+
+def _parts(value: Any) -> Sequence[Any] | None:
+    """Returns the items of a collection or the fields of a record. Returns None for any other value."""
+    kind = type(value)
+    if isinstance(value, list | tuple):
+        return value
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    if kind in _BUILT_IN:
+        return None
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.astuple(value)
+    if is_model(kind):
+        return [dict(sorted(value, key=lambda field: field[0])), value.__pydantic_private__]
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else getattr(kind, "__attrs_attrs__", None)
+    return None if fields is None else [getattr(value, each.name, None) for each in fields]
+
+
+#: Caches the type of each function, because reading annotations is slow compared with a call.
+_result_types: WeakKeyDictionary[Callable[..., Any], ResultType] = WeakKeyDictionary()
+
+
+def result_type_of(function: Callable[..., Any], given: Any) -> ResultType:
+    """Returns the type `given`, unless it is `Any`. In that case, returns the function's annotated result type."""
+    if given is not Any:
+        return ResultType((given,))
+    # Ignore errors, because a callable object may lack the attributes of a function.
+    with suppress(Exception):
+        # Each attribute access creates a new bound method, so use the underlying function as the cache key.
+        function = getattr(function, "__func__", function)
+        if (known := _result_types.get(function)) is None:
+            known = _result_types[function] = _read(function)
+        return known
+    return UNANNOTATED
+
+
+def _read(function: Callable[..., Any]) -> ResultType:
+    annotations = _annotations_of(function)
+    if "return" not in annotations:
+        return UNANNOTATED
+    name = function.__qualname__
+    try:
+        returned = _resolved(annotations["return"], inspect.unwrap(function))
+    except Exception:
+        # An annotation can be any expression, and may use names that are imported only for type checkers.
+        return ResultType((Any,), _never, False, name)
+    if returned is Any:
+        return UNANNOTATED
+    if _is_supported(returned):
+        with suppress(Exception):
+            # Programs rely on conversions and errors only if these two calls succeed.
+            get_type_hints(function)
+            msgspec.json.schema(returned)
+            return ResultType((returned,), _unless_subclass, True, name)
+        return ResultType((returned,), _to_built_in, False, name)
+    bare = get_args(returned)[0] if get_origin(returned) is Annotated else returned
+    members = get_args(bare) if get_origin(bare) in (Union, UnionType) else (bare,)
+    choices = tuple(filter(_is_supported, members))
+    return ResultType(choices if choices == members else (*choices, Any), _never, False, name)
+
+
+def _annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        # `__annotations__` raises if any of them has an unknown name.
+        return get_annotations(function, format=Format.FORWARDREF)
+    return function.__annotations__
+
+
+def _resolved(annotation: Any, function: Any) -> Any:
+    """Evaluates only the return annotation. A class that was defined in an outer function is found in the closure."""
+    local: dict[str, Any] = {}
+    with suppress(Exception):
+        local |= inspect.getclosurevars(function).nonlocals
+    alone: Any = SimpleNamespace(__annotations__={"return": annotation})
+    returned = get_type_hints(alone, getattr(function, "__globals__", {}), local, include_extras=True)["return"]
+    return get_args(returned)[-1] if get_origin(returned) in (Awaitable, Coroutine) else returned
+
+
+def _is_supported(kind: Any) -> bool:
+    """Returns True if JSON can be converted to the type."""
+
+    def schema_of(custom: type) -> dict[str, Any]:
+        if not is_model(custom):
+            raise NotImplementedError
+        return {"type": "object"}
+
+    try:
+        msgspec.json.schema(kind, schema_hook=schema_of)
+    except Exception:
+        return False
+    # msgspec treats a type variable without a bound as `Any`.
+    return not isinstance(kind, TypeVar) or kind.__bound__ is not None

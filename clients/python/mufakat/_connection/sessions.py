@@ -1,0 +1,56 @@
+"""Creates the HTTP sessions of a client, with their connection pools and name lookups."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import suppress
+from functools import partial
+from ssl import SSLContext
+from typing import Any, cast
+
+from aiohttp import ClientSession, TCPConnector, ThreadedResolver
+
+from .._system_threads import has_greenlets, in_new_thread, original
+
+#: Maximum number of connections for requests that a node answers at once.
+CONNECTIONS_MAX = 100
+#: The event loop of the sync client can watch 512 sockets on Windows.
+WINDOWS_POLLS_MAX = 384
+
+
+def open_session(trust: SSLContext | None, connections_max: int = CONNECTIONS_MAX) -> ClientSession:
+    """Returns an HTTP session without a DNS cache, because a node may move to another IP address."""
+    resolver = ThreadedResolver(cast(asyncio.AbstractEventLoop, _Lookups()))
+    connector = TCPConnector(
+        ssl=True if trust is None else trust, ttl_dns_cache=0, limit=connections_max, resolver=resolver
+    )
+    return ClientSession(connector=connector)
+
+
+def open_polling_session(trust: SSLContext | None) -> ClientSession:
+    """Returns a session for requests that wait. It leaves half of the file descriptors to the program."""
+    if sys.platform == "win32":
+        return open_session(trust, WINDOWS_POLLS_MAX)
+    import resource
+
+    files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return open_session(trust, 0 if files_max == resource.RLIM_INFINITY else files_max // 2)
+
+
+class _Lookups:
+    """The methods of the event loop that `ThreadedResolver` calls. They also work without the loop's thread pool.
+    That pool rejects all work after the main thread has returned, and gevent turns its threads into greenlets."""
+
+    async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
+        return await _look_up("getaddrinfo", *arguments, **options)
+
+    async def getnameinfo(self, *arguments: Any) -> Any:
+        return await _look_up("getnameinfo", *arguments)
+
+
+async def _look_up(function: str, *arguments: Any, **options: Any) -> Any:
+    if not has_greenlets():
+        with suppress(RuntimeError):
+            return await getattr(asyncio.get_running_loop(), function)(*arguments, **options)
+    return await in_new_thread(partial(original("socket", function), *arguments, **options), "mufakat finds a host")

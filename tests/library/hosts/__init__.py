@@ -1,0 +1,1 @@
+"""Tests the library inside the servers and pools that run Python programs."""

@@ -1,0 +1,231 @@
+"""Tests that a cached function returns its own result, with its own type, or else bypasses the cache."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+from datetime import date
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import pydantic
+import pytest
+
+import mufakat
+import mufakat.sync
+
+if TYPE_CHECKING:
+    from sqlite3 import Connection  # noqa: F401
+
+Anything = TypeVar("Anything")
+DAY = date(2026, 1, 2)
+
+
+@dataclass
+class User:
+    name: str
+
+
+@dataclass
+class Admin(User):
+    level: int
+
+
+@dataclass
+class Team:
+    lead: User
+
+
+@dataclass
+class Missing:
+    why: str
+
+
+@dataclass
+class Pet:
+    name: str
+
+
+class Colour(StrEnum):
+    RED = "red"
+
+
+class Item(pydantic.BaseModel, strict=True):
+    number: int = pydantic.Field(alias="n")
+    made: date = DAY
+    weight: float = 1.0
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+#: The return annotation, the result, and whether it is cached.
+RESULTS = [
+    ("User", User("a"), True),
+    ("User", Admin("a", 9), False),
+    ("list[User]", [User("a"), Admin("b", 9)], False),
+    ("Team", Team(Admin("a", 9)), False),
+    ("User | Missing", User("a"), True),
+    ("User | Missing", Missing("gone"), True),
+    ("User | Admin", Admin("a", 9), True),
+    ("User | Pet", Pet("a"), False),
+    ("str | date", DAY, False),
+    ("str | Colour", Colour.RED, False),
+    ("list[User | Missing]", [User("a")], False),
+    ("Connection", User("a"), False),
+    ("Connection", {"plain": [1, None]}, True),
+    ("Connection", {1: 2}, False),
+    ("Anything", User("a"), False),
+    ("Item", Item(n=1), True),
+    ("list[Item] | None", [Item(n=1)], True),
+    ("Item", {"n": 1}, False),
+    ("Item", Item(n=1, weight=float("inf")), False),
+    ("Login", Login(password="secret"), False),
+    ("Any", Item(n=1), False),
+]
+
+
+def returning(annotation: str, result: Any, runs: list, *, is_resolvable: bool = True):
+    async def function(number):
+        runs.append(number)
+        return result
+
+    function.__annotations__ = {"number": "int" if is_resolvable else "Connection", "return": annotation}
+    return function
+
+
+@pytest.mark.parametrize("is_resolvable", [True, False])
+async def test_result_keeps_its_type(other, key, caplog, is_resolvable):
+    for position, (annotation, result, is_cached) in enumerate(RESULTS):
+        caplog.clear()
+        runs = []
+        function = returning(annotation, result, runs, is_resolvable=is_resolvable)
+        function.__qualname__ += str(position)
+        cached = other.cache(prefix=f"{key}{position}:").cached(key="{number}")(function)
+
+        assert [repr(await cached(number)) for number in (1, 1, 2)] == [repr(result)] * 3, annotation
+        assert runs == ([1, 2] if is_cached else [1, 1, 2]), annotation
+        assert len(caplog.records) in ((0,) if is_cached else (1, 2) if "inf" in repr(result) else (1,)), annotation
+
+
+@pytest.mark.parametrize(
+    ("annotation", "result", "expected"),
+    [
+        ("User", {"name": "a"}, User("a")),
+        ("dict[str, Any]", {"day": DAY, "colour": Colour.RED}, {"day": "2026-01-02", "colour": "red"}),
+        ("dict[str, int]", defaultdict(int, a=1), {"a": 1}),
+        ("list[int]", (1, 2), [1, 2]),
+    ],
+)
+async def test_conversion_to_the_annotated_type_stays_cached(other, key, annotation, result, expected):
+    runs = []
+    cached = other.cache(prefix=key).cached(key="k")(returning(annotation, result, runs))
+
+    assert [repr(await cached(1)), repr(await cached(1)), runs] == [repr(expected), repr(expected), [1]]
+
+
+async def test_mismatch_raises_no_error_if_an_annotation_cannot_be_resolved(other, key):
+    function = returning("User", None, [], is_resolvable=False)
+
+    assert await other.cache().cached(key=key, required=True)(function)(1) is None
+
+
+async def test_object_without_a_text_of_its_own_bypasses_the_cache(other, key, caplog):
+    runs = []
+
+    class Account:
+        def __init__(self, number):
+            self.number = number
+
+        @other.cache(prefix=key).cached(key="balance:{self}")
+        async def balance(self):
+            runs.append(self.number)
+            return self.number
+
+    class Named(Account):
+        def __repr__(self):
+            return f"Named({self.number})"
+
+    assert [await Account(number).balance() for number in range(20)] == runs == [*range(20)]
+    assert ["{self.id}" in each.message for each in caplog.records] == [True]
+    assert [await Named(-1).balance(), await Named(-1).balance(), runs[20:]] == [-1, -1, [-1]]
+
+
+async def test_tag_is_filled_and_also_kept_as_written(other, key):
+    runs = []
+    cache, tags = other.cache(prefix=key), ["tagged:{number}", "{shard}:x", "{", "{}"]
+    cached = cache.cached(key="{number}", tags=tags)(returning("int", 1, runs))
+
+    for tag, count in ("tagged:7", 1), *((each, 2) for each in tags):
+        await cached(7), await cached(8)
+        assert await cache.invalidate(tag) == count
+
+
+@pytest.mark.parametrize("tags", [["{number.missing}"], ["{number:0300}"], [f"{n}:{{number}}" for n in range(9)]])
+async def test_tags_that_cannot_be_stored_bypass_the_cache(other, key, caplog, tags):
+    runs = []
+    cached = other.cache().cached(key="untagged:{number}", tags=tags, required=True)(returning("int", 1, runs))
+
+    assert [await cached(7), await cached(7), runs, len(caplog.records)] == [1, 1, [7, 7], 1]
+
+
+@pytest.mark.parametrize("template", ["invalidated:{number}", "{number}"])
+async def test_invalidate_deletes_one_result(other, template):
+    runs = []
+
+    @other.cache().cached(key=template)
+    async def load(database, number):
+        runs.append(number)
+
+    await load(None, 771), await load(None, 772)
+
+    assert [await load.invalidate(None, 771), await load.invalidate(number=771)] == [True, False]
+    await load(None, 771), await load(None, 772)
+    assert runs == [771, 772, 771]
+    with pytest.raises(TypeError, match="needs the argument `number`"):
+        await load.invalidate(771)
+
+
+def test_invalidate_of_a_sync_method(node, key):
+    with mufakat.sync.connect(node) as client:
+
+        class Shop:
+            @client.cache(prefix=key).cached(key="{number}", required=True)
+            def price(self, number=1):
+                return number
+
+        shop = Shop()
+        shop.price(5), shop.price(6)
+
+        assert shop.price.invalidate(number=5) and shop.price.invalidate(shop, 6)
+        with pytest.raises(TypeError, match="pass the object first"):
+            shop.price.invalidate(5)
+
+
+async def test_models_are_values_and_messages(mk, key):
+    await mk.cache().put(key, [Item(n=1)])
+    await mk.queue(key).send(Item(n=2))
+    await mk.queue(key).send({"n": "text"})
+
+    assert await mk.cache().get(key) == [{"n": 1, "made": "2026-01-02", "weight": 1.0}]
+    assert await mk.cache().get(key, type=list[Item]) == [Item(n=1)]
+    assert [each.payload for each in await mk.queue(key).take_many(2, type=Item)] == [Item(n=2)]
+    with pytest.raises(ValueError, match="inf"):
+        await mk.cache().put(key, Item(n=1, weight=float("inf")))
+
+
+async def test_get_versioned_returns_the_version_for_a_conditional_write(mk, key):
+    cache = mk.cache()
+    assert await cache.get_versioned(key) == (None, 0)
+    version = await cache.put(key, User("a"), if_version=0)
+
+    assert await cache.get_versioned(key, type=User) == mufakat.Versioned(User("a"), version)
+
+
+async def test_initial_ttl_applies_only_to_a_new_counter(mk, key):
+    assert [await mk.cache().incr(key, initial_ttl=ttl) for ttl in (100, 5000)] == [1, 2]
+
+    assert 50 < (await mk.ask("cache.line", {"key": key}, changes=False))["expires_in_s"] <= 100
+    with pytest.raises(mufakat.Refused, match="cannot be combined"):
+        await mk.cache().incr(key, ttl=1, initial_ttl=1)

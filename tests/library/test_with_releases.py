@@ -1,0 +1,80 @@
+"""Tests released libraries with today's nodes, and today's library with released nodes."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench.checkout import code_path
+from tests.cluster.tools import COMMAND, call, free_node_port, is_ready, wait_until
+from tests.library.adapters import Process
+from tests.released import NEWEST, since
+from tests.released.checkout import check_out
+
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
+
+RELEASES = [pytest.param(each, marks=[] if each == NEWEST else [pytest.mark.nightly]) for each in since("a6f0564")]
+PROGRAM = """
+import asyncio, sys, mufakat
+
+async def main(address, key):
+    runs, inside = [], []
+
+    async def load(_):
+        runs.append(1)
+        await asyncio.sleep(0.2)
+        if len(runs) == 1:
+            raise KeyError
+        return 7
+
+    async def work():
+        async with mk.lock(key, wait=None):
+            inside.append(1)
+            await mk.cache().incr(key + ":count")
+            assert inside.pop() and not inside
+
+    async with mufakat.connect(address) as mk:
+        await asyncio.gather(*(work() for _ in range(5)))
+        values = await asyncio.gather(*(mk.cache().get_or_set(key, load) for _ in range(5)), return_exceptions=True)
+        await mk.queue(key).send("job")
+        async with await mk.queue(key).take(wait=5) as message:
+            print(values.count(7), len(runs), await mk.cache().get(key + ":count"), message.payload)
+    print(mufakat.__file__)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def run_program(address: str, key: str, **environ: str) -> Path:
+    """Returns the file of the library that the program has used."""
+    command = [sys.executable, "-c", PROGRAM, address, key]
+    ran = subprocess.run(command, env=os.environ | environ, capture_output=True, text=True, timeout=60, check=False)
+    assert ran.stdout.startswith("4 2 5 job\n"), ran.stderr
+    return Path(ran.stdout.splitlines()[1])
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_released_library_works_with_new_nodes(release, node, tmp_path):
+    check_out(release, old := tmp_path / "old", Path("clients/python"))
+
+    assert run_program(node, f"library-{release}", PYTHONPATH=str(old / "clients/python")).is_relative_to(old)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_new_library_works_with_released_nodes(release, tmp_path):
+    check_out(release, old := tmp_path / "old")
+    port = free_node_port()
+    environ = {
+        "PYTHONPATH": code_path(old),
+        "MUFAKAT_NODE_ID": "node1",
+        "MUFAKAT_CLUSTER": f"node1=127.0.0.1:{port}",
+        "MUFAKAT_DATA_DIR": str(tmp_path / "data"),
+    }
+    command = COMMAND if (old / "mufakat_server").exists() else ("python", "-m", "services.cli")
+    with Process(old, *command, "serve", environ=environ):
+        wait_until(lambda: is_ready(port))
+        assert call(port, "/cache/renew", {})[0] == 404
+
+        assert not run_program(f"http://127.0.0.1:{port}", "key").is_relative_to(old)
