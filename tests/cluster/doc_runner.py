@@ -24,7 +24,7 @@ COMMAND_SECONDS_MAX = 100.0
 #: Fields that differ between runs, so only their type is compared. `source` varies because a node that was paused
 #: briefly contacts its peers before it serves local hits again.
 VARIES = {
-    "age_s", "ago_s", "expires_in_s", "lease", "lease_expires_in_s", "msg_id", "next_due", "node", "receipt",
+    "age_s", "ago_s", "expires_in_s", "lease", "fill", "lease_expires_in_s", "msg_id", "next_due", "node", "receipt",
     "source", "token", "version",
 }  # fmt: skip
 

@@ -53,7 +53,7 @@ def lasting(seconds: float, fails=lambda run: False):
     return function
 
 
-@pytest.mark.parametrize("seconds", [0.01, 2, 20])
+@pytest.mark.parametrize("seconds", [0.01, 2, 8])
 def test_callers_of_a_failing_function_do_not_queue(seconds):
     took, outcomes = crowd(lasting(seconds, fails=lambda _: True))
 
@@ -67,7 +67,7 @@ def test_one_failure_is_followed_by_one_shared_run():
     assert outcomes.count(2) == CLIENTS * CALLERS_EACH - 1
 
 
-@pytest.mark.parametrize("seconds", [2, 20])
+@pytest.mark.parametrize("seconds", [2, 8])
 def test_callers_do_not_queue_while_the_tag_keeps_being_invalidated(seconds):
     async def prepare(mk, _):
         async def invalidate():

@@ -42,7 +42,7 @@ async def test_lock_excludes_other_clients_and_other_tasks(mk, other, key):
 
 @pytest.mark.long
 async def test_a_wait_that_needs_several_requests_lasts_its_full_time(mk, other, key, monkeypatch):
-    monkeypatch.setattr("mufakat.locks.WAIT_SECONDS_MAX", 0.3)
+    monkeypatch.setattr("mufakat._locking.waiting.WAIT_SECONDS_MAX", 0.3)
     async with mk.lock(key):
         began = time.monotonic()
         with pytest.raises(mufakat.LockTimeout):

@@ -23,6 +23,7 @@ the old value any more. Otherwise a caller could see the new value here and then
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Coroutine
 from functools import partial
 from typing import Any
@@ -40,11 +41,13 @@ from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
 
 from ..replicated.commands import Delete, Fill, RenewLeases, ReturnLeases
-from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC
+from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, LEASE_GRANTED_TOPIC
 from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
 
 #: Maximum number of waiting callers per node, for all keys together.
 WAITING_MAX = 20_000
+#: Number of expired leases that a node remembers, to tell their waiting callers that the computation did not fail.
+EXPIRED_MAX = 10_000
 #: Delay before a failed `Fill` is retried.
 RETRY_S = 0.2
 
@@ -95,6 +98,13 @@ class Caller:
             self.timer = loop.call_at(self.until, self._on_deadline)
         return True
 
+    def await_result(self) -> None:
+        """Delays the deadline until the next `keep_waiting`. Other callers would take a lease that this caller gets
+        too late for a computation that has failed."""
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
     def _on_deadline(self) -> None:
         self.settle(self.last)
 
@@ -106,9 +116,6 @@ class WaitList(Struct, eq=False):
     asking: bool = False
     #: Another `Fill` is needed, because something has changed since the last one was proposed.
     news: bool = False
-    #: The last lease that the callers have waited for, and the token of the last one that has expired.
-    awaited: FillLease | None = None
-    expired: int = 0
 
 
 class HeldLease(Struct, eq=False):
@@ -143,6 +150,8 @@ class FillCoordinator:
             background,
             size_of=lambda grant: 1 + len(grant[0]) // KEY_BYTES_PER_WEIGHT,
         )
+        #: The tokens of the leases that have expired last.
+        self._expired: OrderedDict[int, None] = OrderedDict()
         #: Tasks that have a `Fill` in progress.
         self._fill_tasks: set[asyncio.Task[Any]] = set()
         node.shutdown_hooks.append(self._finish_fills)
@@ -151,7 +160,7 @@ class FillCoordinator:
         self.granted = 0
         node.subscribe(LEASE_GRANTED_TOPIC, self._on_lease_granted)
         node.subscribe(LEASE_ENDED_TOPIC, self._on_lease_ended)
-        node.subscribe(LEASE_RENEWED_TOPIC, self._on_lease_renewed)
+        node.subscribe(LEASE_EXPIRED_TOPIC, self._on_lease_expired)
         node.subscribe(RESTORED_TOPIC, lambda _: self._on_restored())
         node.subscribe(CLOSED_TOPIC, self._on_closed)
 
@@ -267,6 +276,7 @@ class FillCoordinator:
                 wait_list.news = False
                 callers = tuple(wait_list.callers)
                 claimant = self._claimant(key, callers)
+                claimant.await_result()
                 deadline_ms = max([caller.deadline_ms for caller in callers])
                 try:
                     command = await self._fill_command(key, claimant, deadline_ms)
@@ -321,7 +331,7 @@ class FillCoordinator:
         if token is None and "filling" not in answer:
             _settle(callers, answer)
             return
-        lease = wait_list.awaited = self._node.machine.inner.fill_lease(key)
+        lease = self._node.machine.inner.fill_lease(key)
         if lease is not None and self._node.machine.version >= RenewLeases.SINCE:
             # This field also tells the client that all nodes accept the field `fill` and renew leases.
             answer = {**answer, "fill": lease.token}
@@ -342,7 +352,7 @@ class FillCoordinator:
             if lease is None or caller.fill in (None, lease.token) or (caller.claim and caller.claim == lease.claim):
                 caller.keep_waiting(filling)
             else:
-                caller.settle({**filling, "expired": True} if caller.fill == wait_list.expired else filling)
+                caller.settle({**filling, "expired": True} if caller.fill in self._expired else filling)
 
     def _pass_lease(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
@@ -386,14 +396,12 @@ class FillCoordinator:
         self._to_return.forget(key)
         wait_list = self._wait_lists.get(key)
         if wait_list is not None:
-            if wait_list.awaited is not None and wait_list.awaited.expires_at <= self._node.cluster_time_ms():
-                wait_list.expired = wait_list.awaited.token
             self._request_fill(key, wait_list)
 
-    def _on_lease_renewed(self, key: str) -> None:
-        wait_list = self._wait_lists.get(key)
-        if wait_list is not None:
-            wait_list.awaited = self._node.machine.inner.fill_lease(key) or wait_list.awaited
+    def _on_lease_expired(self, token: int) -> None:
+        self._expired[token] = None
+        if len(self._expired) > EXPIRED_MAX:
+            self._expired.popitem(last=False)
 
     def _on_restored(self) -> None:
         """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""

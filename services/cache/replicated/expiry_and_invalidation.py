@@ -17,7 +17,7 @@ from .commands import BeginLarge
 from .directory import Directory
 from .eviction import EVICTED_PER_ENTRY_MAX, EvictingStore
 from .line import Invalidated, Written
-from .store import LEASE_ENDED_TOPIC, LINE_CHANGES_MAX, SWEEP_LINE_CHANGES_MAX
+from .store import LINE_CHANGES_MAX, SWEEP_LINE_CHANGES_MAX
 from .tables.chunked_dict import KeySet
 from .used_names import count_keys
 
@@ -102,11 +102,11 @@ class SweepingStore(EvictingStore):
 
     def _sweep_leases(self, context: ApplyContext, items_max: int) -> None:
         for _ in range(items_max):
-            key = self._fill_leases.pop_due(context.time_ms) if self._may_sweep() else None
+            key = self._fill_leases.first_due(context.time_ms) if self._may_sweep() else None
             if key is None:
                 return
             self._line_changes_left -= 1
-            context.events.append((LEASE_ENDED_TOPIC, key))
+            self._end_lease(context, key)
 
     def _sweep_dead(self, context: ApplyContext, items_max: int) -> None:
         for _ in range(items_max):

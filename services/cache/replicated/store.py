@@ -56,6 +56,9 @@ LEASE_ENDED_TOPIC = "cache.lease"
 #: Event topic: a `FillLease` that was granted. A retried request can be granted the same lease again.
 LEASE_GRANTED_TOPIC = "cache.lease_told"
 
+#: Event topic: the token of a fill lease that has expired. `LEASE_ENDED_TOPIC` follows.
+LEASE_EXPIRED_TOPIC = "cache.lease_expired"
+
 #: Event topic: a key whose fill lease has a new expiry time.
 LEASE_RENEWED_TOPIC = "cache.lease_renewed"
 
@@ -219,7 +222,9 @@ class LineStore:
             self._tags.remove(line)
 
     def _end_lease(self, context: ApplyContext, key: str) -> None:
-        if self._fill_leases.end(key):
+        if (lease := self._fill_leases.end(key)) is not None:
+            if lease.expires_at <= context.time_ms:
+                context.events.append((LEASE_EXPIRED_TOPIC, lease.token))
             context.events.append((LEASE_ENDED_TOPIC, key))
 
     def _emit(self, context: ApplyContext, transitions: list[Transition]) -> None:

@@ -74,7 +74,7 @@ def run(program: str, node: str, key: str) -> str:
     return ran.stdout
 
 
-@pytest.mark.parametrize("order", ["patched_first", "imported_first"])
+@pytest.mark.parametrize("order", ["patched_first", pytest.param("imported_first", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("case", GREENLETS)
 def test_greenlets(case, order, node):
     start = PATCH + CONNECT if order == "patched_first" else CONNECT + PATCH

@@ -3,6 +3,9 @@
 Keep both lists short.
 """
 
+from tests.released import since
+
+_RENEWED = "A function that took over 30 s was never cached. Its lease is now renewed."
 _REMEMBERED = "`up` after `down` began with no data where it was not told the same again. It goes on as it was."
 _SUPPORTED = "The command was refused, because the cache had only strings in one database. It now works as in Redis."
 _LARGER = "A value of 1.2 MB was rejected, and is now stored. MUFAKAT_VALUE_BYTES_MAX still sets a lower limit."
@@ -28,6 +31,11 @@ CORRECTED: dict[str, str] = {
     "a6f0564.library: Cache.get_or_set without a cluster: ": (
         "A program could not go on with what it can compute itself, because the cache was away."
     ),
+    **{
+        f'{release}: .mufakat.{name}.lease was "keyword-only = 30.0"': _RENEWED
+        for release in since("a6f0564")
+        for name in ("Cache.cached", "Cache.get_or_set", "sync.Cache.cached", "sync.Cache.get_or_set")
+    },
     '34a1b20.redis_protocol: LPUSH list 1:  was "-ERR", and is ":1"': _SUPPORTED,
     '34a1b20.redis_protocol: HSET hash a 1:  was "-ERR", and is ":1"': _SUPPORTED,
     '34a1b20.redis_protocol: SELECT 1:  was "-ERR", and is "+OK"': _SUPPORTED,

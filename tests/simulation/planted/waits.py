@@ -159,7 +159,7 @@ BUGS = (
     Bug(
         "earlier_boots_stay_in_line",
         "services.lock.local.absent_nodes:_drop_own",
-        "return await _drop(node, command)",
+        "return await _drop(node, replace(command, keep_ms=keep_place_ms(node)))",
         "return None",
         group="lock",
         symptom="a lock is granted to a client whose node has been started anew",
@@ -182,8 +182,8 @@ BUGS = (
     ),
     Bug(
         "answered_wait_is_remembered",
-        f"{_WAITING}._acquire",
-        "            del self._waits[asked.waiter]\n",
+        f"{_WAITING}.acquire",
+        "            del self._waits[command.waiter]\n",
         "            pass\n",
         group="lock",
         symptom="a node keeps every wait that it ever had",

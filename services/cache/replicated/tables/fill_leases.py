@@ -144,11 +144,11 @@ class FillLeases:
         self.by_key[lease.key] = msgspec.structs.replace(lease, told=last, asker=asker, beside=tuple(others))
         return False
 
-    def end(self, key: str) -> bool:
-        """Removes the lease of `key`. Returns whether there was a lease, expired or not."""
+    def end(self, key: str) -> FillLease | None:
+        """Removes the lease of `key`, expired or not, and returns it. Returns None if the key has no lease."""
         lease = self.by_key.pop(key, None)
         if lease is None:
-            return False
+            return None
         self.extra_weight -= text_bytes(key) // KEY_BYTES_PER_WEIGHT
         self.due.remove(lease.sweep_order)
         for name in announced_names(lease.claim):
@@ -156,7 +156,7 @@ class FillLeases:
             if not self.announced[name]:
                 del self.announced[name]
         self._forget_invalidated()
-        return True
+        return lease
 
     def may_fill(self, key: str, token: int, tags: tuple[str, ...], time_ms: int) -> bool:
         """Returns whether a value with `tags` that was computed under the lease `token` may be stored."""
@@ -177,13 +177,10 @@ class FillLeases:
         if len(self._invalidated) > INVALIDATED_MAX:
             _, self._forgotten_index = self._invalidated.popitem(last=False)
 
-    def pop_due(self, time_ms: int) -> str | None:
-        """Ends one lease that is due for removal, if there is one, and returns its key."""
+    def first_due(self, time_ms: int) -> str | None:
+        """Returns the key of the first lease that is due for removal, or None."""
         first = self.due.first()
-        if first is None or first[0] > time_ms:
-            return None
-        self.end(first[2])
-        return first[2]
+        return None if first is None or first[0] > time_ms else first[2]
 
     def next_due_ms(self) -> int | None:
         first = self.due.first() if self.by_key else None
