@@ -6,7 +6,9 @@ from collections import defaultdict
 from dataclasses import dataclass
 from datetime import date
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -60,6 +62,28 @@ class Login(pydantic.BaseModel):
     password: pydantic.SecretStr
 
 
+class Numbers(pydantic.RootModel[list[int]]):
+    def __iter__(self):
+        return iter(self.root)
+
+
+class Renamed(pydantic.BaseModel):
+    user_id: int = pydantic.Field(0, serialization_alias="userId")
+    token: UUID = pydantic.Field(default_factory=uuid4)
+
+
+class Cat(pydantic.BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(pydantic.BaseModel):
+    kind: Literal["dog"] = "dog"
+
+
+class Row(TypedDict):
+    id: int
+
+
 #: The return annotation, the result, and whether it is cached.
 RESULTS = [
     ("User", User("a"), True),
@@ -82,6 +106,10 @@ RESULTS = [
     ("Item", {"n": 1}, False),
     ("Item", Item(n=1, weight=float("inf")), False),
     ("Login", Login(password="secret"), False),
+    ("Cat | Dog", Dog(), True),
+    ("Numbers", Numbers([1, 2]), True),
+    ("Renamed", Renamed(user_id=7), True),
+    ("list[Anything]", [User("a")], False),
     ("Any", Item(n=1), False),
 ]
 
@@ -106,7 +134,9 @@ async def test_result_keeps_its_type(other, key, caplog, is_resolvable):
 
         assert [repr(await cached(number)) for number in (1, 1, 2)] == [repr(result)] * 3, annotation
         assert runs == ([1, 2] if is_cached else [1, 1, 2]), annotation
-        assert len(caplog.records) in ((0,) if is_cached else (1, 2) if "inf" in repr(result) else (1,)), annotation
+        # A value without a JSON form causes one warning per key.
+        has_no_json = "inf" in repr(result) or annotation == "Login"
+        assert len(caplog.records) == (0 if is_cached else 2 if has_no_json else 1), annotation
 
 
 @pytest.mark.parametrize(
@@ -126,9 +156,17 @@ async def test_conversion_to_the_annotated_type_stays_cached(other, key, annotat
 
 
 async def test_mismatch_raises_no_error_if_an_annotation_cannot_be_resolved(other, key):
-    function = returning("User", None, [], is_resolvable=False)
+    for annotation, result in ("User", None), ("Row", {"id": 1, "extra": 2}):
+        function = returning(annotation, result, [], is_resolvable=False)
 
-    assert await other.cache().cached(key=key, required=True)(function)(1) is None
+        assert await other.cache().cached(key=key + annotation, required=True)(function)(1) == result
+
+
+async def test_model_keeps_its_unset_fields_also_through_a_partial_function(other, key):
+    runs = []
+    cached = other.cache().cached(key=key)(partial(returning("Item", Item(n=1), runs), 1))
+
+    assert [(await cached()).model_fields_set, (await cached()).model_fields_set, runs] == [{"number"}] * 2 + [[1]]
 
 
 async def test_object_without_a_text_of_its_own_bypasses_the_cache(other, key, caplog):
@@ -200,7 +238,7 @@ def test_invalidate_of_a_sync_method(node, key):
 
         assert shop.price.invalidate(number=5) and shop.price.invalidate(shop, 6)
         with pytest.raises(TypeError, match="pass the object first"):
-            shop.price.invalidate(5)
+            shop.price.invalidate(uuid4())
 
 
 async def test_models_are_values_and_messages(mk, key):
@@ -211,6 +249,8 @@ async def test_models_are_values_and_messages(mk, key):
     assert await mk.cache().get(key) == [{"n": 1, "made": "2026-01-02", "weight": 1.0}]
     assert await mk.cache().get(key, type=list[Item]) == [Item(n=1)]
     assert [each.payload for each in await mk.queue(key).take_many(2, type=Item)] == [Item(n=2)]
+    with pytest.raises(ValueError, match="cannot be restored"):
+        await mk.queue(key).send(Login(password="secret"))
     with pytest.raises(ValueError, match="inf"):
         await mk.cache().put(key, Item(n=1, weight=float("inf")))
 

@@ -153,6 +153,67 @@ def test_call_that_starts_after_an_invalidation_gets_the_new_value():
         assert nodes.run(story()) == ["new"] * 5
 
 
+def test_cancelled_caller_is_followed_by_one_shared_run():
+    function = lasting(10)
+
+    async def prepare(mk, _):
+        first = asyncio.create_task(mk.cache().get_or_set("k", lambda _: function()))
+        await asyncio.sleep(1)
+        asyncio.get_running_loop().call_later(1, first.cancel)
+
+    took, outcomes = crowd(function, prepare, required=True)
+
+    assert {*outcomes} == {2}
+    assert took < 11.5
+
+
+def test_callers_that_nest_two_keys_in_opposite_order_stop_waiting():
+    async def story():
+        async with mufakat.connect(nodes.addresses) as mk:
+
+            async def call(outer, inner):
+                async def load(_):
+                    await asyncio.sleep(1)
+                    return await mk.cache().get_or_set(inner, lambda _: asyncio.sleep(0, 7), required=True)
+
+                return await mk.cache().get_or_set(outer, load, required=True)
+
+            return await asyncio.wait_for(asyncio.gather(call("a", "b"), call("b", "a")), 35)
+
+    with simulated_cluster() as nodes:
+        assert nodes.run(story()) == [7, 7]
+
+
+async def test_close_does_not_wait_for_a_running_function(node, key, monkeypatch):
+    monkeypatch.setattr("mufakat._client_base.CLOSE_SECONDS", 60)
+    started = asyncio.Event()
+
+    async def load(_):
+        started.set()
+        await asyncio.Event().wait()
+
+    async with asyncio.timeout(15), mufakat.connect(node) as client:
+        running = asyncio.create_task(client.cache().get_or_set(key, load, required=True))
+        await started.wait()
+    running.cancel()
+
+
+@pytest.mark.parametrize("required", [False, True])
+async def test_waiter_outlasts_a_function_that_blocks_beyond_its_timeout(node, key, monkeypatch, required):
+    monkeypatch.setattr("mufakat._caching.filling.WAIT_SECONDS", 0.2)
+    runs = count(1)
+
+    async def load(_):
+        await asyncio.sleep(0.1)
+        time.sleep(2.5)  # noqa: ASYNC251
+        return next(runs)
+
+    async with mufakat.connect(node, timeout=2) as client:
+        await client.cache().get(key)
+        calls = [client.cache().get_or_set(key + str(required), load, required=required) for _ in range(3)]
+        assert await asyncio.gather(*calls) == [1] * 3
+
+
 async def test_nested_call_with_the_same_key_does_not_wait(mk, key):
     @mk.cache().cached(key=key, required=True)
     async def inner():
@@ -173,7 +234,7 @@ def test_nested_call_of_the_sync_client_does_not_wait(node, key):
 
 
 async def test_function_that_blocks_its_loop_keeps_its_lease(node, other, key, monkeypatch):
-    for name, seconds in ("LEASE_SECONDS", 2.5), ("OPEN_SECONDS", 0.2), ("LATE_SECONDS", 0.1):
+    for name, seconds in ("LEASE_SECONDS", 2.5), ("OPEN_SECONDS", 0.2), ("CHECK_SECONDS", 0.1):
         monkeypatch.setattr(renewing, name, seconds)
     monkeypatch.setattr("mufakat._caching.filling.LEASE_SECONDS", 2.5)
     runs = count(1)

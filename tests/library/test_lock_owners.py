@@ -57,15 +57,30 @@ def test_requests_in_a_pool_release_only_their_own_holds(client, key, threads, r
 
 
 @pytest.mark.parametrize("run", [in_new_context, directly])
-def test_unknown_block_releases_no_hold_that_may_be_in_use(client, key, threads, run):
+def test_unknown_block_releases_no_hold_that_may_be_in_use(client, key, threads, run, caplog):
     readers = client.lock(key, shared=True)
     holds = [run(thread, readers.__enter__) for thread in threads]
 
-    with pytest.raises(RuntimeError, match=r"separate\(\)"):
-        run(threads[0], readers.__exit__, None, None, None)
+    run(threads[0], readers.__exit__, None, None, None)
+    assert "separate()" in caplog.text
     assert all(held.safe() for held in holds)
     run(threads[1], readers.__exit__, None, None, None)
     assert client.ask("lock.status", {"key": key}, changes=False)["holders"] == []
+
+
+async def test_block_in_a_suspended_generator_is_not_taken_for_another(other, key):
+    readers = other.lock(key, shared=True)
+
+    async def stream():
+        async with readers as held:
+            yield held
+
+    reading = await asyncio.ensure_future(anext(items := stream()))
+    await readers.__aenter__()
+    await asyncio.create_task(readers.__aexit__(None, None, None))
+
+    assert reading.safe()
+    await items.aclose()
 
 
 def test_ordinary_thread_still_detects_its_own_deadlock(client, key):

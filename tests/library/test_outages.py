@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import mufakat
+from mufakat._connection.websocket import NoWebSocket
 from mufakat.testing import simulated_cluster
 
 pytestmark = pytest.mark.long
@@ -20,6 +21,12 @@ async def lose_the_majority(nodes, seconds=20):
         await nodes.kill(node)
     await asyncio.sleep(seconds)
     await asyncio.gather(*map(nodes.start, nodes.nodes[:2]))
+
+
+async def freeze_the_majority(nodes):
+    await asyncio.gather(*map(nodes.freeze, nodes.nodes[:2]))
+    await asyncio.sleep(10)
+    await asyncio.gather(*map(nodes.thaw, nodes.nodes[:2]))
 
 
 def one_by_one(end: str, begin: str, seconds: float):
@@ -38,6 +45,7 @@ FAULTS = {
     "kill": one_by_one("kill", "start", 0),
     "freeze": one_by_one("freeze", "thaw", 8),
     "cut": one_by_one("cut", "mend", 8),
+    "frozen majority": freeze_the_majority,
     "outage": lose_the_majority,
 }
 
@@ -64,6 +72,23 @@ def test_waiters_keep_their_order(fault, at):
         return order
 
     assert run(story) == [*range(9)]
+
+
+def test_waiter_leaves_a_frozen_node_over_plain_http(monkeypatch):
+    async def no_websocket(*_, **__):
+        raise NoWebSocket
+
+    async def story(nodes):
+        async with mufakat.connect(nodes.addresses) as mk:
+            await mk.ask("lock.acquire", {"key": "k", "client_id": "holder", "ttl": 10})
+            waiting = asyncio.create_task(mk.lock("k", wait=None).acquire())
+            await asyncio.sleep(1)
+            (waiter,) = (await mk.ask("lock.status", {"key": "k"}, changes=False))["waiters"]
+            await nodes.freeze(waiter["node"])
+            return (await asyncio.wait_for(waiting, 20)).safe()
+
+    monkeypatch.setattr("mufakat._connection.nodes.open_websocket", no_websocket)
+    assert run(story)
 
 
 def test_long_wait_ends_at_its_limit_and_cancellation_leaves_the_wait_list():

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache, partial
 from math import isfinite
+from operator import methodcaller
 from typing import Any
 
 import msgspec
@@ -18,6 +21,8 @@ _as_json = msgspec.json.Encoder().encode
 _as_msgpack = msgspec.msgpack.Encoder().encode
 #: Finds the MessagePack encoding of NaN or infinity. It can also match other data that has the same bytes.
 _find_non_finite = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]").search
+#: pydantic writes this in place of a secret.
+_MASK = b"**********"
 
 
 class NotFinite(ValueError):
@@ -29,25 +34,46 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
-def _fields_of(model: Any) -> Any:
-    if not is_model(type(model)):
-        raise TypeError(f"Encoding objects of type {type(model).__name__} is unsupported")
+def _fields_of(model: Any, *, exclude_unset: bool = False) -> Any:
+    """Returns the JSON form of a model. Raises `ValueError` if the model's class would not restore it."""
+    kind: Any = type(model)
+    if not is_model(kind):
+        raise TypeError(f"Encoding objects of type {kind.__name__} is unsupported")
+    if _has_iterator(kind):
+        raise ValueError(f"{kind.__name__} has an `Iterable` field, which encoding would use up. Use a list.")
     # In JSON mode, pydantic would replace NaN with null.
     check_finite(model.model_dump(round_trip=True))
-    return model.model_dump(mode="json", by_alias=True, round_trip=True)
+    dump = methodcaller("model_dump", mode="json", round_trip=True)
+    for by_alias in (True, False):
+        fields = model.model_dump(mode="json", round_trip=True, by_alias=by_alias, exclude_unset=exclude_unset)
+        with suppress(ValueError):
+            restored = kind.model_validate_json(data := _as_json(fields))
+            if dump(restored) == dump(model) and (_MASK not in data or restored.model_dump() == model.model_dump()):
+                return fields
+    raise ValueError(
+        f"{kind.__name__} cannot be restored from its own JSON, for example because of an alias or a secret. Pass "
+        "a dict instead."
+    )
+
+
+@lru_cache(1_000)
+def _has_iterator(kind: Any) -> bool:
+    return "'type': 'generator'" in repr(kind.__pydantic_core_schema__)
 
 
 _as_json_with_models = msgspec.json.Encoder(enc_hook=_fields_of).encode
+_as_json_with_set_fields = msgspec.json.Encoder(enc_hook=partial(_fields_of, exclude_unset=True)).encode
 
 
-def encode(value: Any) -> bytes:
+def encode(value: Any, as_json: Callable[[Any], bytes] = _as_json_with_models) -> bytes:
     """Returns the value as JSON.
 
     Raises:
         NotFinite: the value contains NaN or infinity.
+        ValueError: the value contains a pydantic model that its JSON cannot restore.
         TypeError: the value has a type that JSON cannot represent.
     """
-    data = _as_json_with_models(value)
+    data = as_json(value)
     if b"null" in data:
         check_finite(value)
     return data
@@ -55,10 +81,12 @@ def encode(value: Any) -> bytes:
 
 def encode_without_models(value: Any) -> bytes:
     """Like `encode`, but raises `TypeError` for a pydantic model."""
-    data = _as_json(value)
-    if b"null" in data:
-        check_finite(value)
-    return data
+    return encode(value, _as_json)
+
+
+def encode_set_fields(value: Any) -> bytes:
+    """Like `encode`, but omits the fields of a pydantic model that were not set."""
+    return encode(value, _as_json_with_set_fields)
 
 
 def check_finite(value: Any) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextvars import ContextVar
 from inspect import CO_GENERATOR
 from threading import current_thread
-from types import FrameType
+from types import CodeType, FrameType
 from weakref import WeakKeyDictionary
 
 from .errors import Deadlock
@@ -29,10 +29,6 @@ class Caller:
     def __init__(self) -> None:
         self.thread = current_thread()
 
-    def done(self) -> bool:
-        """Returns True if the caller has ended, like `asyncio.Task.done`."""
-        return not self.thread.is_alive()
-
 
 _CALLER: ContextVar[Caller | None] = ContextVar("mufakat_caller", default=None)
 
@@ -40,7 +36,7 @@ _CALLER: ContextVar[Caller | None] = ContextVar("mufakat_caller", default=None)
 def current_caller() -> Caller:
     """Returns the caller of the calling method. A copy of a caller's context in its thread is the same caller."""
     frame: FrameType | None = sys._getframe(1).f_back
-    while frame is not None and (frame.f_code.co_name in DELEGATING or frame.f_code.co_flags & CO_GENERATOR):
+    while frame is not None and _may_leave_block_open(frame.f_code):
         frame = frame.f_back
     if frame is not None and frame.f_globals.get("__name__") in _POOLS:
         return Caller()
@@ -48,6 +44,11 @@ def current_caller() -> Caller:
     if caller is None or caller.thread is not current_thread():
         _CALLER.set(caller := Caller())
     return caller
+
+
+def _may_leave_block_open(code: CodeType) -> bool:
+    is_manual = "__enter__" in code.co_names or "__exit__" in code.co_names
+    return is_manual or code.co_name in DELEGATING or bool(code.co_flags & CO_GENERATOR)
 
 
 class Owners:

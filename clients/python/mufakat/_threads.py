@@ -11,13 +11,13 @@ import asyncio
 import os
 import queue
 import sys
+from _queue import Empty, SimpleQueue
 from _thread import RLock
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future, wait
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from queue import Empty, SimpleQueue
 from threading import Semaphore, Thread
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -110,11 +110,11 @@ class Portal:
         function: Callable[[], Result],
     ) -> Result:
         """Like `run`, but the coroutine can have the blocking `function` run in the caller's thread. To allow that,
-        `work` receives an async wrapper of `function`. An error in `function` cancels the coroutine."""
+        `work` receives an async wrapper of `function`. If `function` fails, so does the wrapper."""
         if self._is_own_thread():
             raise RuntimeError(OWN_THREAD_ERROR)
-        # gevent may have replaced this class since the import.
-        asked: SimpleQueue[asyncio.Future[Result] | None] = queue.SimpleQueue()
+        # gevent's class works only between greenlets, and Python's class would block all of them.
+        asked: SimpleQueue[asyncio.Future[Result] | None] = (queue.SimpleQueue if has_greenlets() else SimpleQueue)()
         ask = partial(Hub().spawn, asked.put) if has_greenlets() else asked.put
 
         async def call() -> Result:
@@ -124,14 +124,16 @@ class Portal:
 
         future = self.begin(work(call))
         future.add_done_callback(lambda _: asked.put(None))
+        answer = None
         try:
             while (answer := _next(asked)) is not None:
-                result = function()
-                # RuntimeError means that the event loop is closed. `future` is then done, which ends this `while`.
-                with suppress(RuntimeError):
-                    self._loop.call_soon_threadsafe(_settle, answer, result)
-        except BaseException:
-            future.cancel()
+                self._call_soon(_settle, answer, function())
+                answer = None
+        except BaseException as error:
+            if answer is not None and isinstance(error, Exception):
+                self._call_soon(_fail, answer)
+            else:
+                future.cancel()
             raise
         return self._wait(future)
 
@@ -149,6 +151,11 @@ class Portal:
                 return (asyncio.run_coroutine_threadsafe if hub is None else hub.run)(work, self._loop)
         finally:
             _HUB.reset(before)
+
+    def _call_soon(self, function: Callable[..., object], *arguments: object) -> None:
+        # RuntimeError means that the event loop is closed, which has cancelled all coroutines.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(function, *arguments)
 
     def _is_own_thread(self) -> bool:
         return asyncio._get_running_loop() is self._loop
@@ -177,9 +184,7 @@ class Portal:
         if self._join is None:
             self._loop.close()
             return
-        # RuntimeError means that the thread has already closed the loop.
-        with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._loop.stop)
+        self._call_soon(self._loop.stop)
         self._join()
 
     def on_forked(self) -> None:
@@ -247,3 +252,8 @@ def _next(items: SimpleQueue[Result]) -> Result:
 def _settle(answer: asyncio.Future[Result], result: Result) -> None:
     if not answer.done():
         answer.set_result(result)
+
+
+def _fail(answer: asyncio.Future[Any]) -> None:
+    if not answer.done():
+        answer.set_exception(RuntimeError("The function has failed in its caller's thread."))

@@ -6,7 +6,7 @@ import asyncio
 import functools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast, overload
 
 from ._arguments import seconds, several, text
 from ._caching.cached_call import CachedCall, note_write
@@ -28,7 +28,6 @@ Value = TypeVar("Value")
 Result = TypeVar("Result", covariant=True)
 Deleted = TypeVar("Deleted", covariant=True)
 Arguments = ParamSpec("Arguments")
-Rest = ParamSpec("Rest")
 
 
 class Versioned(NamedTuple, Generic[Value]):
@@ -46,16 +45,29 @@ class CachedFunction(Protocol[Arguments, Result, Deleted]):
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Result: ...
 
-    @overload
-    def __get__(self, instance: None, owner: type, /) -> Self: ...
-
-    @overload
-    def __get__(
-        self: CachedFunction[Concatenate[Any, Rest], Result, Deleted], instance: object, owner: type | None = None, /
-    ) -> CachedFunction[Rest, Result, Deleted]: ...
-
     def invalidate(self, *args: Any, **options: Any) -> Deleted:
         """Deletes the cached result for these arguments. Returns False if there was none."""
+
+
+class _Method(Protocol):
+    def __call__(_, self: Any, *args: Any, **options: Any) -> Any: ...
+
+
+class _ClassMethod(Protocol):
+    def __call__(_, cls: Any, *args: Any, **options: Any) -> Any: ...
+
+
+Method = TypeVar("Method", bound=_Method | _ClassMethod)
+
+
+class Caching(Protocol[Deleted]):
+    """The type of the decorator. A method keeps its type, because type checkers bind only plain functions."""
+
+    @overload
+    def __call__(self, function: Method, /) -> Method: ...
+
+    @overload
+    def __call__(self, function: Callable[Arguments, Value], /) -> CachedFunction[Arguments, Value, Deleted]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,9 +288,7 @@ class Cache:
         type: Any = Any,
         lease: float | None = None,
         required: bool = False,
-    ) -> Callable[
-        [Callable[Arguments, Awaitable[Value]]], CachedFunction[Arguments, Awaitable[Value], Awaitable[bool]]
-    ]:
+    ) -> Caching[Awaitable[bool]]:
         """Returns a decorator that caches the results of an async function::
 
             @cache.cached(key="user:{id}", ttl=60)
@@ -303,7 +313,7 @@ class Cache:
         """
         check_kept(ttl, tags, lease)
 
-        def decorate(function: Callable[..., Awaitable[Any]]) -> Any:
+        def decorate(function: Callable[..., Any]) -> Any:
             template = KeyTemplate(function, key, tags or (), prefix=self._prefix)
 
             @functools.wraps(function)

@@ -24,6 +24,7 @@ from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex, SerializedRetu
 from ._adapters import as_bytes, as_value
 from ._client_base import TIMEOUT_SECONDS
 from ._connection.breaker import ANSWER_SECONDS
+from ._owners import Caller, current_caller
 from ._threads import Portal
 from .caches import Cache
 from .client import Client
@@ -93,7 +94,7 @@ class MufakatBackend(BytesBackend):
         values = {_name(key): as_value(value) for key, value in mapping.items()}
         computed = [
             (each, values.pop(each.name))
-            for each in tuple(self._computing)
+            for each in reversed(tuple(self._computing))
             if each.thread is current_thread() and each.name in values
         ]
         if computed:
@@ -181,15 +182,12 @@ class _Mutex(CacheMutex):
     def acquire(self, wait: bool = True) -> bool:
         """Acquires the lock. Also returns True during an outage, so that the caller computes the value."""
         begun = _Computing(self._name, current_thread(), os.getpid())
-        running = [each for each in tuple(self._computing) if each.name == self._name and each.process == os.getpid()]
-        if running and not wait:
+        running = ((each.name, each.process) for each in tuple(self._computing))
+        if not wait and (begun.name, begun.process) in running:
+            # A background refresh may have the lock, although this thread has acquired it.
             return False
-        if any(each.thread is begun.thread for each in running):
-            # The function may have called itself, so it must not wait for its own lock.
-            self._computing.append(begun)
-            return True
         try:
-            self._portal.run(self._begin(begun, wait))
+            self._portal.run(self._begin(begun, wait, current_caller()))
         except LockTimeout:
             return False
         except Unavailable:
@@ -221,7 +219,7 @@ class _Mutex(CacheMutex):
         except MufakatError:
             return False
 
-    async def _begin(self, begun: _Computing, wait: bool) -> None:
+    async def _begin(self, begun: _Computing, wait: bool, caller: Caller) -> None:
         """Acquires the lock and records the key's version. Raises `LockTimeout` if another caller holds the lock."""
         client, key = self._client, PREFIX + self._name
         if not client.cache_breaker.is_available or key in client.refused_values:
@@ -230,8 +228,8 @@ class _Mutex(CacheMutex):
         try:
             # Check for an outage first. A slow `acquire` would not prove one, because the lock may just be taken.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
-            lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0).separate()
-            begun.held = await client.lock_breaker.run(lock.acquire())
+            lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
+            begun.held = await client.lock_breaker.run(lock._acquire_as(caller))
         except LockTimeout:
             raise
         except MufakatError:

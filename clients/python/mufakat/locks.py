@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 from ._arguments import seconds, text
 from ._client_base import ClientBase, Holder
 from ._connection.calls import now_s
-from ._locking.blocks import Blocks, generator_frame, unknown_block
+from ._locking.blocks import Blocks, generator_frame
 from ._locking.waiting import wait_for_lock
 from ._locking.watching import LockHolder as LockHolder
 from ._locking.watching import watch_holders
@@ -289,7 +289,7 @@ class Lock:
             self._mode = {"slots": slots, "take": take}
         self._value = text(value, "value")
         self._is_separate = False
-        self._blocks: Blocks[tuple[Held, Body]] = Blocks()
+        self._blocks: Blocks[tuple[Held, Body]] = Blocks(self.key)
 
     async def acquire(self) -> Held:
         """Acquires the lock, and renews it until `Held.release` is called. A lost lock does not cancel the caller.
@@ -352,7 +352,7 @@ class Lock:
 
     def _copy(self) -> Lock:
         lock = copy(self)
-        lock._blocks = Blocks()
+        lock._blocks = Blocks(self.key)
         return lock
 
     async def __aenter__(self) -> Held:
@@ -371,7 +371,7 @@ class Lock:
             body.end(None)
             self._client.background.start(held.release(), f"mufakat releases {self.key}")
         if own is None:
-            raise unknown_block(self.key)
+            return
         held, body = own
         is_stopped = body.end(error)
         was_held = await held.release(done=self.period is not None and error is None)

@@ -169,7 +169,8 @@ REFUSALS: dict[str, ErrorSpec] = {
         "An internal error. The node's log has the details.",
     ),
     "no_leader": ErrorSpec(
-        503, "No leader is elected at the moment, so the request was not executed. Retry it.",
+        503, "No leader is elected at the moment, so the request was not executed. Retry it. If this lasts, check "
+        "that a majority of the nodes is running.",
         "The group has no leader at the moment. Not executed: retry.", 1,
     ),
     "no_quorum": ErrorSpec(

@@ -94,7 +94,8 @@ class Renewals:
                 raise self._node.closed
             changed.clear()
             needed_ms = round(1000 * (until_s - loop.time())) + lease_ms
-            if left_ms < needed_ms - TOLERANCE_MS:
+            # A client gives up its lease by shortening it to 1 ms.
+            if 1 < left_ms < needed_ms - TOLERANCE_MS:
                 await propose(self._node, RenewLeases(((key, token),), needed_ms), deadline_ms=deadline_ms)
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(until_s):

@@ -42,7 +42,7 @@ RETRY_S = 0.1
 #: the outcome as unknown.
 WAIT_GRACE_S = 2.0
 #: The time in which a client must repeat a request that a node has given up. A free lock waits that long for it.
-KEEP_PLACE_MS = 2_000
+KEEP_PLACE_MS = 3_000
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
@@ -164,11 +164,13 @@ class LockWaits:
             RaftError: see `RaftNode.propose`. The request is then cancelled, unless it was certainly not applied.
         """
         wait = self._waits[command.waiter] = Wait(command)
+        stalls = self._node.stalls
         try:
             answer = await self._retry_until_decided(call, wait, command)
         except (asyncio.CancelledError, OutcomeUnknown):
             if wait.refusal is None:
-                self._cancel(command)
+                # A client also disconnects from a node that was frozen.
+                self._cancel(command, keeps_place=self._node.stalls != stalls)
             raise
         finally:
             del self._waits[command.waiter]
@@ -239,8 +241,9 @@ class LockWaits:
         except TimeoutError:
             raise OutcomeUnknown("the wait was not decided in time; retry with the same idempotency key") from None
 
-    def _cancel(self, command: Acquire | AcquireMany) -> None:
-        self._cancellations.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
+    def _cancel(self, command: Acquire | AcquireMany, *, keeps_place: bool = False) -> None:
+        cancellations = self._refusals if keeps_place else self._cancellations
+        cancellations.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
 
     def _on_outcome(self, event: WaitOutcome) -> None:
         wait = self._waits.get(event.waiter)
@@ -269,8 +272,7 @@ class LockWaits:
     def _refuse(self, wait: Wait, error: RaftError) -> None:
         if wait.fail(error):
             wait.refusal = error
-            command = wait.command
-            self._refusals.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
+            self._cancel(wait.command, keeps_place=True)
 
     def _on_leaderless(self, error: RaftError) -> None:
         """Fails and cancels all waiting requests, a few at a time, so that the work does not delay an election."""

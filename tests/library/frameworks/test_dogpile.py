@@ -295,3 +295,17 @@ def test_expired_value_is_refreshed_once_in_the_background(node, key):
     with ThreadPoolExecutor(1) as thread:
         thread.submit(mutex.release).result()
     assert not mutex.locked()
+
+
+def test_threads_that_nest_two_keys_in_opposite_order_both_finish(node, key):
+    shared, both_compute = region(node), Barrier(2)
+
+    def load(outer, inner):
+        def create():
+            both_compute.wait(30)
+            return shared.get_or_create(key + inner, lambda: 7)
+
+        return shared.get_or_create(key + outer, create)
+
+    with ThreadPoolExecutor(2) as threads:
+        assert [*threads.map(load, "ab", "ba")] == [7, 7]

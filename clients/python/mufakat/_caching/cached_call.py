@@ -1,7 +1,8 @@
 """Describes one call of a cached function, and tracks the calls that are running in the current task or thread.
 
 The running calls reveal two things:
-- A nested call with the same key. It must not wait for the value, because the outer call waits for it.
+- A nested call with the same key. It must not wait for the value, because the outer call waits for it. With
+  another key it waits only for a limited time, because two callers may nest two keys in opposite order.
 - A function that writes its own source key, such as "7" for `cached(key="{id}")`. Such a write rejects the result,
   because it may be stale. The function would never be cached, so its next run ignores writes.
 """
@@ -12,9 +13,13 @@ from collections.abc import Mapping
 from contextvars import ContextVar, Token
 from dataclasses import dataclass, field
 from hashlib import sha256
+from math import inf
 from typing import Any
 
 from .results import ResultType
+
+#: How long a call inside another cached call waits for other callers.
+NESTED_WAIT_SECONDS = 30.0
 
 _running: ContextVar[tuple[CachedCall, ...]] = ContextVar("mufakat_cached_calls", default=())
 
@@ -48,13 +53,15 @@ class CachedCall:
     is_required: bool
     #: The key whose changes invalidate the value; see `key_templates`.
     source: SourceKey | None = None
-    is_nested: bool = field(default=False, init=False)
+    #: How long the call may wait for other callers.
+    wait_max_s: float = field(default=inf, init=False)
     _entered: Token[tuple[CachedCall, ...]] | None = field(default=None, init=False)
 
     def __enter__(self) -> None:
         # A task inherits the calls of its creator, and may outlive them.
         outer = [each for each in _running.get() if each._entered is not None]
-        self.is_nested = any(each.name == self.name for each in outer)
+        if outer:
+            self.wait_max_s = 0.0 if any(each.name == self.name for each in outer) else NESTED_WAIT_SECONDS
         self._entered = _running.set((*outer, self))
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

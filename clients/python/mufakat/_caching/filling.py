@@ -9,7 +9,7 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
      └──cache unavailable, or the fills keep failing──> compute for this caller only
 
 A *fill* is one computation under a lease. A caller waits for at most two fills, so its wait does not grow with the
-number of callers. It waits only briefly for the second, unless the first ended because its process died.
+number of callers. It waits only briefly for the second, unless the first was cancelled or its process died.
 
 A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
 from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
@@ -24,7 +24,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from math import inf
 from secrets import token_hex
 from typing import Any, Generic, TypeVar, cast
 
@@ -32,7 +31,7 @@ import msgspec
 
 from .._client_base import ClientBase
 from .._connection.breaker import ANSWER_SECONDS
-from .._connection.calls import now_s
+from .._connection.calls import WAIT_SECONDS_MIN, now_s
 from ..errors import MufakatError, OutcomeUnknown, Refused, Unavailable, VersionMismatch
 from ..locks import DRIFT_SHARE
 from .cached_call import CachedCall
@@ -50,6 +49,8 @@ PATIENCE_SECONDS = 3.0
 #: A caller deletes at most this many values of the wrong type, and repeats at most this many reads that timed out
 #: because its own event loop was blocked.
 REPEATS_MAX = 3
+#: A call that ends this long after its deadline was delayed by a blocked event loop.
+LATE_SECONDS = 0.05
 #: A larger value is stored only with `required=True`. Reading it could take so long that it would look like an
 #: outage, and then all keys would bypass the cache.
 OPTIONAL_BYTES_MAX = 4 << 20
@@ -92,7 +93,7 @@ class Filling(Generic[Value]):
         self._failed_fills = self._repeats = 0
         #: The fill of another caller that this caller waits for, and the time at which it stops waiting.
         self._awaited: int | None = None
-        self._until_s = 0.0 if call.is_nested else inf
+        self._until_s = now_s() + call.wait_max_s
 
     async def value(self) -> Value:
         """Returns the cached or computed value. `Cache.get_or_set` lists the errors."""
@@ -161,7 +162,7 @@ class Filling(Generic[Value]):
         if before not in (None, self._awaited):
             self._failed_fills += 1
             if not answer.get("expired"):
-                self._until_s = now_s() + PATIENCE_SECONDS
+                self._until_s = min(self._until_s, now_s() + PATIENCE_SECONDS)
 
     async def _read(self, wait: float) -> dict[str, Any]:
         """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
@@ -172,9 +173,9 @@ class Filling(Generic[Value]):
             body["fill"] = self._awaited
         undo = partial(self._undo, key)
         try:
-            if not wait:
-                return await self._ask("cache.get", body, key=key, undo=undo)
-            waiting = self._calls.ask("cache.get", body, wait=wait, key=key, undo=undo)
+            if not wait and not self._is_required:
+                return await self._breaker.ask("cache.get", body, key=key, undo=undo)
+            waiting = self._poll(body, key)
             return await (waiting if self._is_required else self._breaker.run(waiting))
         except OutcomeUnknown:
             self._undo(key, None)
@@ -185,15 +186,22 @@ class Filling(Generic[Value]):
                 self._undo(key, None)
             raise
 
+    async def _poll(self, body: Mapping[str, Any], key: str) -> dict[str, Any]:
+        """Sends a read. Reports a miss if it has timed out while the event loop was blocked, as a function may do."""
+        late_s = now_s() + body["wait"] + self._calls.seconds + LATE_SECONDS
+        try:
+            return await self._calls.ask("cache.get", body, wait=body["wait"], key=key, undo=partial(self._undo, key))
+        except (Unavailable, OutcomeUnknown):
+            if now_s() < late_s or not self._may_repeat():
+                raise
+        self._undo(key, None)
+        return {"hit": False}
+
     async def _remove(self, version: int) -> None:
         """Deletes the cached value if it still has this version."""
+        ask = self._calls.ask if self._is_required else self._breaker.ask
         with suppress(VersionMismatch if self._is_required else MufakatError):
-            await self._ask("cache.delete", {"key": self._name, "if_version": version})
-
-    @property
-    def _ask(self) -> Callable[..., Awaitable[dict[str, Any]]]:
-        """The function that sends requests. If the cache is optional, a circuit breaker ends them within a second."""
-        return self._calls.ask if self._is_required else self._breaker.ask
+            await ask("cache.delete", {"key": self._name, "if_version": version})
 
     # Computing
 
@@ -206,8 +214,9 @@ class Filling(Generic[Value]):
             if granted.is_renewable:
                 await renewal.start()
             made, value = self._in_json(await self._load())
-        except BaseException:
-            self._start(self._release_lease(lease))
+        except BaseException as failure:
+            is_cancelled = granted.is_renewable and isinstance(failure, asyncio.CancelledError)
+            self._start(self._expire_lease(lease) if is_cancelled else self._release_lease(lease))
             raise
         finally:
             renewal.end()
@@ -294,6 +303,10 @@ class Filling(Generic[Value]):
     async def _release_lease(self, lease: int) -> None:
         """Releases the lease, so that the next waiting caller can compute the value."""
         await self._retry("cache.delete", {"key": self._name, "lease": lease})
+
+    async def _expire_lease(self, lease: int) -> None:
+        """Like `_release_lease`, but tells the waiting callers that the function has not failed."""
+        await self._retry("cache.renew", {"key": self._name, "lease": lease, "lease_ttl": WAIT_SECONDS_MIN})
 
     async def _retry(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
         """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""

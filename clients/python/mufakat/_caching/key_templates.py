@@ -86,6 +86,10 @@ class KeyTemplate:
         self._template = template
         self._signature = _signature_of(function)
         self._function_name = _name_of(function)
+        outer = getattr(function, "__qualname__", "").rpartition(".")[0].rpartition(".")[2]
+        is_method = outer.isidentifier() and next(iter(self._signature.parameters), "") in ("self", "cls")
+        #: The class in which a method is defined, or "".
+        self._class_name = outer if is_method else ""
         self._placeholders = _placeholders_in(template)
         self._check_placeholders()
         self._tags = tuple(tags)
@@ -114,9 +118,10 @@ class KeyTemplate:
         bound = self._signature.bind_partial(*args, **options)
         bound.apply_defaults()
         method = self._function_name.rpartition(".")[2]
-        owner = next((bound.arguments[each] for each in ("self", "cls") if each in bound.arguments), None)
-        if args and type(owner).__module__ == "builtins" and owner is not None and not isinstance(owner, type):
-            raise TypeError(f"`{method}.invalidate` is not bound: pass the object first, or name the arguments.")
+        if args and args[0] is not None and self._class_name:
+            classes = (args[0] if isinstance(args[0], type) else type(args[0])).__mro__
+            if all(each.__name__ != self._class_name for each in classes):
+                raise TypeError(f"`{method}.invalidate` is not bound: pass the object first, or name the arguments.")
         for each in self._placeholders:
             if each.argument not in bound.arguments:
                 raise TypeError(f"`{method}.invalidate` needs the argument `{each.argument}`, which `key` names.")

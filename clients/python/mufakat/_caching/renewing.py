@@ -3,7 +3,7 @@
 One `cache.renew` request is open at all times, so the node notices at once if this process dies. Each request also
 extends the lease. If the process or its host freezes, the lease expires within `LEASE_SECONDS`.
 
-The function may block the event loop. A thread then sends the next requests through a connection of its own.
+The function may block the event loop. A thread then sends such requests too, through a connection of its own.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ import asyncio
 import os
 import sys
 import time
-from math import inf
+from functools import partial
 
-from .._client_base import ClientBase
+from .._client_base import ClientBase, Holder
 from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls, now_s
 from .._system_threads import start_thread
 from ..errors import MufakatError, Refused
@@ -23,8 +23,8 @@ from ..errors import MufakatError, Refused
 LEASE_SECONDS = 30.0
 #: A request stays open for this part of that time.
 OPEN_SECONDS = 20.0
-#: The thread takes over if the event loop is this late with a request. It also checks at this interval.
-LATE_SECONDS = 1.0
+#: The thread checks the event loops at this interval, and takes over from one that has not run meanwhile.
+CHECK_SECONDS = 0.5
 #: Event loop iterations until a request is written to a WebSocket.
 TURNS_TO_SEND = 2
 
@@ -34,21 +34,25 @@ _running: set[Renewal] = set()
 _vacancy = [None]
 
 
-class Renewal:
+class Renewal(Holder):
     """The renewals of one lease, for at most `seconds`."""
 
     def __init__(self, client: ClientBase, name: str, lease: int, seconds: float) -> None:
-        self._client = client
+        self.client = client
         self._fields = {"key": name, "lease": lease}
         self._until_s = now_s() + seconds
-        #: The time at which the next request is due.
-        self.due_s = now_s() + OPEN_SECONDS
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        #: Number of checks since the event loop has last run.
+        self._checks = 0
+        self._has_thread = False
 
     async def start(self) -> None:
         """Sends the first request, before the function can block the event loop."""
         _running.add(self)
         self.watch()
-        self._client.background.start(self._renew(self._client.calls), f"mufakat renews {self._fields['key']}")
+        self.client.holders[self] = None
+        self._task = self.client.background.start(self.renew(self.client.calls), "mufakat renews a fill lease")
         for _ in range(TURNS_TO_SEND):
             await asyncio.sleep(0)
 
@@ -56,31 +60,33 @@ class Renewal:
         """Sends no more requests. The node ends the open request when the lease is used or released."""
         _running.discard(self)
 
+    def on_closed(self) -> None:
+        if self in _running and self._task is not None:
+            self.end()
+            self._task.cancel()
+
     def watch(self) -> None:
         """A simulation replaces this method, because the thread uses real time and real sockets."""
         if _take_vacancy():
             start_thread(_watch, "mufakat watches the fill leases")
 
-    def stand_in(self) -> None:
-        async def renew() -> None:
-            calls = self._client.new_calls()
-            try:
-                await self._renew(calls)
-            finally:
-                await calls.nodes.close()
+    def needs_thread(self) -> bool:
+        """Returns True once, if the event loop has not run since the last call. Runs in the watching thread."""
+        if self._has_thread:
+            return False
+        self._checks += 1
+        self._has_thread = self._checks > 1
+        try:
+            self._loop.call_soon_threadsafe(setattr, self, "_checks", 0)
+        except RuntimeError:
+            # The event loop is closed, so the function will never end.
+            self.end()
+            return False
+        return self._has_thread
 
-        def run() -> None:
-            with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-                runner.run(renew())
-
-        self.due_s = inf
-        start_thread(run, "mufakat renews a fill lease")
-
-    async def _renew(self, calls: Calls) -> None:
+    async def renew(self, calls: Calls) -> None:
         while self in _running and not calls.nodes.is_closed and (left_s := self._until_s - now_s()) > 0:
             wait = OPEN_SECONDS if left_s > LEASE_SECONDS else left_s
-            if self.due_s < inf:
-                self.due_s = now_s() + wait
             after_s = max(min(left_s, LEASE_SECONDS) - wait, WAIT_SECONDS_MIN)
             body = {**self._fields, "wait": wait, "lease_ttl": after_s}
             try:
@@ -91,6 +97,20 @@ class Renewal:
             except MufakatError:
                 await asyncio.sleep(RETRY_PAUSE_SECONDS)
         self.end()
+
+
+def _stand_in(renewals: list[Renewal]) -> None:
+    """Renews leases of one client until their functions have ended. Runs in a thread of its own."""
+
+    async def renew() -> None:
+        calls = renewals[0].client.new_calls()
+        try:
+            await asyncio.gather(*(each.renew(calls) for each in renewals))
+        finally:
+            await calls.nodes.close()
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(renew())
 
 
 def _take_vacancy() -> bool:
@@ -104,10 +124,12 @@ def _take_vacancy() -> bool:
 def _watch() -> None:
     """Runs in a thread, and ends when no function is running."""
     while True:
-        time.sleep(LATE_SECONDS)
-        for renewal in _running.copy():
-            if now_s() >= renewal.due_s + LATE_SECONDS:
-                renewal.stand_in()
+        time.sleep(CHECK_SECONDS)
+        blocked: dict[ClientBase, list[Renewal]] = {}
+        for renewal in filter(Renewal.needs_thread, _running.copy()):
+            blocked.setdefault(renewal.client, []).append(renewal)
+        for renewals in blocked.values():
+            start_thread(partial(_stand_in, renewals), "mufakat renews fill leases")
         if not _running:
             _vacancy.append(None)
             if not _running or not _take_vacancy():

@@ -11,19 +11,21 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import lru_cache, partial
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
 import msgspec
 
-from .._encoding import NotFinite, decoded_with_non_finite, encode, encode_without_models, is_model
+from .._encoding import NotFinite, decoded_with_non_finite, encode, encode_set_fields, encode_without_models, is_model
 from .._values import as_type
 
 #: Takes a part of a result and its restored form, which has another type. Returns True if that change is intended.
 MayChange = Callable[[Any, Any], bool]
 
-_BUILT_IN = frozenset({NoneType, bool, int, float, str, bytes, list, tuple, set, frozenset, dict})
+_SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
+_BUILT_IN = _SCALARS | {list, tuple, set, frozenset, dict}
 
 
 class NotRestorable(ValueError):
@@ -59,7 +61,7 @@ class ResultType:
             with suppress(Exception):
                 restored = as_type(value, choice)
                 # A conversion ignores unknown fields, so it would also accept another member of the union.
-                if msgspec.json.decode(encode(restored)) == value:
+                if msgspec.json.decode(encode_set_fields(restored)) == value:
                     return restored
         raise msgspec.ValidationError("The value matches no member of the union.")
 
@@ -79,12 +81,18 @@ class ResultType:
 
     def _with_models(self, result: Any) -> Computed:
         """Stores a result that contains pydantic models only if a hit returns the same models."""
-        try:
-            encoded = encode(result)
-        except (TypeError, ValueError, RecursionError) as error:
-            return Computed(result, error)
         exact = dataclasses.replace(self, may_change=_never, is_enforced=False)
-        return exact._checked(result, msgspec.json.decode(encoded), encoded)
+        # An unset field stays unset if it is omitted. But its default may vary, or may identify a member of a union.
+        for encoder in (encode_set_fields, encode):
+            try:
+                encoded = encoder(result)
+            except (TypeError, ValueError, RecursionError) as error:
+                found = Computed(result, error)
+            else:
+                found = exact._checked(result, msgspec.json.decode(encoded), encoded)
+                if isinstance(found.encoded, bytes):
+                    break
+        return found
 
     def _checked(self, result: Any, decoded: Any, encoded: bytes) -> Computed:
         try:
@@ -123,36 +131,43 @@ def _is_restored(result: Any, restored: Any, may_change: MayChange) -> bool:
     pending = [(result, restored)]
     while pending:
         original, copy = pending.pop()
-        is_same_type = type(original) is type(copy)
-        if not is_same_type and not may_change(original, copy):
+        if type(original) is not type(copy) and not may_change(original, copy):
             return False
         parts, copied = _parts(original), _parts(copy)
         if parts is None or copied is None:
-            if may_change is _never and original != copy:
+            # JSON has only the offset of a named time zone.
+            has_zone = getattr(getattr(original, "tzinfo", None), "key", "UTC") != "UTC"
+            if may_change is _never and (has_zone or original != copy):
                 return False
         elif len(parts) != len(copied):
-            if may_change is _never:
+            if may_change is not _unless_subclass:
                 return False
-        elif is_same_type or {type(original), type(copy)} <= _BUILT_IN or isinstance(original, type(copy)):
-            pending += zip(parts, copied, strict=True)
+        elif isinstance(original, type(copy)) or {type(original), type(copy)} <= _BUILT_IN:
+            pending += [
+                (part, other)
+                for part, other in zip(parts, copied, strict=True)
+                if type(part) is not type(other) or type(part) not in _SCALARS or part != other
+            ]
     return True
 
 
 def _parts(value: Any) -> Sequence[Any] | None:
     """Returns the items of a collection or the fields of a record. Returns None for any other value."""
-    kind = type(value)
+    if (names := _field_names(type(value))) is not None:  # type: ignore[arg-type]  # a class is hashable
+        return [getattr(value, name, None) for name in names]
     if isinstance(value, list | tuple):
         return value
     if isinstance(value, dict):
         return [*value, *value.values()]
-    if kind in _BUILT_IN:
-        return None
-    if isinstance(value, msgspec.Struct):
-        return msgspec.structs.astuple(value)
+    return sorted(value, key=repr) if isinstance(value, set | frozenset) else None
+
+
+@lru_cache(1_000)
+def _field_names(kind: Any) -> Sequence[str] | None:
     if is_model(kind):
-        return [dict(sorted(value, key=lambda field: field[0])), value.__pydantic_private__]
+        return (*kind.model_fields, "__pydantic_extra__", "__pydantic_private__")
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else getattr(kind, "__attrs_attrs__", None)
-    return None if fields is None else [getattr(value, each.name, None) for each in fields]
+    return getattr(kind, "__struct_fields__", None) if fields is None else [each.name for each in fields]
 
 
 #: Caches the type of each function, because reading annotations is slow compared with a call.
@@ -173,7 +188,12 @@ def result_type_of(function: Callable[..., Any], given: Any) -> ResultType:
     return UNANNOTATED
 
 
-def _read(function: Callable[..., Any]) -> ResultType:
+def _read(given: Callable[..., Any]) -> ResultType:
+    function: Any = given
+    while isinstance(function, partial) and not hasattr(function, "__wrapped__"):
+        function = function.func
+    if not hasattr(function, "__qualname__"):
+        function = type(function).__call__
     annotations = _annotations_of(function)
     if "return" not in annotations:
         return UNANNOTATED
@@ -185,16 +205,23 @@ def _read(function: Callable[..., Any]) -> ResultType:
         return ResultType((Any,), _never, False, name)
     if returned is Any:
         return UNANNOTATED
-    if _is_supported(returned):
+    if (schema := _schema_of(returned)) is not None:
+        # Only a class can hide a subclass, and the schema lists the classes.
+        has_classes = "$defs" in schema or "model" in repr(schema)
+        # Programs rely on conversions and errors only if all of a function's annotations resolve without pydantic.
+        is_enforced = False
         with suppress(Exception):
-            # Programs rely on conversions and errors only if these two calls succeed.
-            get_type_hints(function)
-            msgspec.json.schema(returned)
-            return ResultType((returned,), _unless_subclass, True, name)
-        return ResultType((returned,), _to_built_in, False, name)
+            get_type_hints(function), msgspec.json.schema(returned)
+            is_enforced = function is given
+        may_change = (_unless_subclass if is_enforced else _to_built_in) if has_classes else None
+        # msgspec treats a type variable without a bound as `Any`.
+        variables = (returned,) if isinstance(returned, TypeVar) else getattr(returned, "__parameters__", ())
+        if not isinstance(returned, type) and any(getattr(each, "__bound__", None) is None for each in variables):
+            may_change = _never
+        return ResultType((returned,), may_change, is_enforced, name)
     bare = get_args(returned)[0] if get_origin(returned) is Annotated else returned
     members = get_args(bare) if get_origin(bare) in (Union, UnionType) else (bare,)
-    choices = tuple(filter(_is_supported, members))
+    choices = tuple(each for each in members if _schema_of(each) is not None)
     return ResultType(choices if choices == members else (*choices, Any), _never, False, name)
 
 
@@ -217,17 +244,15 @@ def _resolved(annotation: Any, function: Any) -> Any:
     return get_args(returned)[-1] if get_origin(returned) in (Awaitable, Coroutine) else returned
 
 
-def _is_supported(kind: Any) -> bool:
-    """Returns True if JSON can be converted to the type."""
+def _schema_of(kind: Any) -> dict[str, Any] | None:
+    """Returns the JSON schema of a type, or None if JSON cannot be converted to it."""
 
-    def schema_of(custom: type) -> dict[str, Any]:
+    def describe(custom: type) -> dict[str, Any]:
         if not is_model(custom):
             raise NotImplementedError
-        return {"type": "object"}
+        return {"title": "model"}
 
     try:
-        msgspec.json.schema(kind, schema_hook=schema_of)
+        return msgspec.json.schema(kind, schema_hook=describe)
     except Exception:
-        return False
-    # msgspec treats a type variable without a bound as `Any`.
-    return not isinstance(kind, TypeVar) or kind.__bound__ is not None
+        return None

@@ -2,14 +2,14 @@
 
 Consumers use long polling. Watchers read server-sent events (HTML standard, section 9.2).
 
-HTTP has no pings. While a response is late, the link requests `/health` to tell a slow node from a frozen one.
+HTTP has no pings. During a long request, the link requests `/health` to tell a slow node from a frozen one.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from io import BytesIO
 from typing import Any, NamedTuple
@@ -47,8 +47,10 @@ CONNECT_SECONDS = 2.0
 WAIT_SECONDS = 20.0
 #: Timeout of a long poll on a slow node.
 POLL_SECONDS_MAX = 30.0
-#: A response that is this late triggers a health check. The check is repeated at this interval.
+#: A request that takes this long triggers a health check. The check is repeated at this interval.
 PROBE_SECONDS = 1.0
+#: After this many failed health checks in a row, a request stops waiting.
+FAILED_PROBES_MAX = 2
 #: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
 SILENT_SECONDS = 20.0
 #: If a caller is cancelled, the client still waits this long for the response, to undo its effect (for example, to
@@ -150,9 +152,9 @@ class HttpLink:
 
     @asynccontextmanager
     async def _while_alive(self, wait: float) -> AsyncIterator[None]:
-        """Raises TimeoutError if, after `wait`, the node passes no health check for `ANSWER_SECONDS`."""
+        """Raises TimeoutError if the node fails health checks, or after `wait` passes none for `ANSWER_SECONDS`."""
         async with asyncio.timeout(wait + ANSWER_SECONDS) as timeout:
-            timer = asyncio.get_running_loop().call_later(wait + PROBE_SECONDS, self._on_late, timeout)
+            timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._on_late, timeout)
             try:
                 yield
             finally:
@@ -168,15 +170,23 @@ class HttpLink:
             self._probing = asyncio.create_task(self._probe(), name=f"mufakat probes {self.address}")
 
     async def _probe(self) -> None:
+        loop, failures = asyncio.get_running_loop(), 0
         while self.is_open:
-            with suppress(Unreachable):
+            try:
                 node, _ = await _health(self._sessions.quick, self.address, self._headers)
+            except Unreachable:
+                failures += 1
+                for timeout in self._late if failures >= FAILED_PROBES_MAX else ():
+                    if not timeout.expired():
+                        timeout.reschedule(0)
+            else:
                 if node != self._node:
                     # A load balancer is in between. The health of one node says nothing about a request at another.
                     return
+                failures = 0
                 for timeout in self._late:
                     if not timeout.expired():
-                        timeout.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
+                        timeout.reschedule(max(timeout.when() or 0.0, loop.time() + ANSWER_SECONDS))
             await asyncio.sleep(PROBE_SECONDS)
 
     def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str], *, waits: bool) -> Any:

@@ -3,10 +3,13 @@
 Usually the block ends in the task or thread that entered it. But a block in a generator may end anywhere: FastAPI
 resumes a dependency in any thread of its pool, and Python closes an abandoned async generator in a new task. Such a
 block is recognized by the generator's frame.
+
+If the ending block is unknown, any hold may still be in use. Its release then waits until all blocks have ended.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 from _thread import RLock
 from asyncio import Task
@@ -18,6 +21,8 @@ from .._owners import DELEGATING, Caller
 
 Hold = TypeVar("Hold")
 Owner = Caller | Task[Any] | None
+
+logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class _Block(NamedTuple, Generic[Hold]):
@@ -34,17 +39,12 @@ def generator_frame() -> FrameType | None:
     return frame if frame is not None and frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR) else None
 
 
-def unknown_block(key: str) -> RuntimeError:
-    return RuntimeError(
-        f"Several blocks use the lock object of `{key}`, and this thread or task has entered none of them. Their "
-        "holds are released when all have ended. Give each request its own `mk.lock(...).separate()`."
-    )
-
-
 class Blocks(Generic[Hold]):
     """The active blocks of one lock object. It is thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, key: str) -> None:
+        self._key = key
+        self._has_warned = False
         #: The blocks by the id of their generator's frame, or else of their owner. The innermost is last.
         self._blocks: dict[int, list[_Block[Hold]]] = {}
         self._count = 0
@@ -60,6 +60,16 @@ class Blocks(Generic[Hold]):
     def exit(self, owner: Owner, generator: FrameType | None) -> tuple[Hold | None, list[Hold]]:
         """Returns the hold of the ending block, or None if it is unknown. Also returns the holds of unidentified
         blocks, once no block is left that could still use them."""
+        hold, unused = self._exit(owner, generator)
+        if hold is None and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "A block of the lock %r has ended in a thread or task that did not enter it. Its hold stays until "
+                "the other blocks have ended. Give each request its own `mk.lock(...).separate()`.", self._key,
+            )  # fmt: skip
+        return hold, unused
+
+    def _exit(self, owner: Owner, generator: FrameType | None) -> tuple[Hold | None, list[Hold]]:
         with self._lock:
             hold, place = None, self._find(owner, generator)
             if place is None:
@@ -81,9 +91,10 @@ class Blocks(Generic[Hold]):
                 return place
         if self._count == self._unknown + 1:
             return next(iter(self._blocks))
-        owners = {place: blocks[-1].owner for place, blocks in self._blocks.items()}
-        # A generator may have entered the block with an `ExitStack` that other code closes. Or its owner has ended,
-        # as the task that sets up a test fixture does.
-        found = [place for place, each in owners.items() if each is owner]
-        found = found or [place for place, each in owners.items() if each is not None and each.done()]
-        return found[0] if len(found) == 1 else None
+        # The task that sets up a test fixture has ended by now. A task that is still running ends its own block.
+        ended = [
+            place
+            for place, (*_, block) in self._blocks.items()
+            if block.generator is None and isinstance(block.owner, Task) and block.owner.done()
+        ]
+        return ended[0] if len(ended) == 1 else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, ParamSpec, TypeVar, cast, overload
+from typing import Any, TypeVar, cast, overload
 
 from .. import caches
 from .._arguments import several
@@ -12,10 +12,9 @@ from .._caching.cached_call import CachedCall
 from .._caching.key_templates import CallKey, KeyTemplate
 from .._caching.results import result_type_of
 from .._threads import Portal
-from ..caches import CachedFunction, Change, Versioned, check_kept
+from ..caches import Caching, Change, Versioned, check_kept
 
 Value = TypeVar("Value")
-Arguments = ParamSpec("Arguments")
 
 
 class Cache:
@@ -127,7 +126,7 @@ class Cache:
         type: Any = Any,
         lease: float | None = None,
         required: bool = False,
-    ) -> Callable[[Callable[Arguments, Value]], CachedFunction[Arguments, Value, bool]]:
+    ) -> Caching[bool]:
         """Returns a decorator that caches the results of a function."""
         check_kept(ttl, tags, lease)
 

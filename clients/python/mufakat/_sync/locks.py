@@ -9,7 +9,7 @@ from types import TracebackType
 
 import mufakat
 
-from .._locking.blocks import Blocks, generator_frame, unknown_block
+from .._locking.blocks import Blocks, generator_frame
 from .._owners import current_caller
 from .._threads import Portal
 from ..errors import LockLost, Unavailable
@@ -77,7 +77,7 @@ class Lock:
         self.key: str = lock.key
         self._portal = portal
         self._lock = lock
-        self._blocks: Blocks[Held] = Blocks()
+        self._blocks: Blocks[Held] = Blocks(self.key)
 
     def acquire(self) -> Held:
         """Acquires the lock, and renews it until `Held.release` is called."""
@@ -133,7 +133,7 @@ class Lock:
         for each in unused:
             each.release()
         if held is None:
-            raise unknown_block(self.key)
+            return
         if not held.release(done=self._lock.period is not None and error is None) and error is None:
             raise lost_error(self.key)
 

@@ -54,7 +54,8 @@ EVERY_DAYS_MAX = 366
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _LIKE_A_DURATION = re.compile(
-    r"(\d{1,3}(?:[.,]\d+)? ?(?:ms|s|m|h|d|w|y|(?:sec|second|min|minute|hr|hour|day|week|month|year)s?) ?)+|\d+s",
+    r"(\d{1,3}(?:[.,]\d+)? ?(?:ms|s|m|h|d|w|y|(?:sec|second|min|minute|hr|hour|day|week|month|year)s?) ?)+"
+    r"|\d+[smh]|PT?(\d+[smhd])+",
     re.IGNORECASE,
 )
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%S%z"
