@@ -41,7 +41,7 @@ SHUTDOWN_ITERATIONS = 5
 
 
 class Holder:
-    """Base class of held locks and consumers. The client notifies them when it loses a connection or closes."""
+    """Base class of held locks, consumers and lease renewals. The client reports lost connections and its close."""
 
     def on_lost(self) -> None:
         """Called when a connection is lost, and after the client has closed."""

@@ -248,8 +248,8 @@ class Cache:
     ) -> Value:
         """Returns the cached value. On a miss, awaits `load(key)` and caches the result.
 
-        Only one caller across all processes computes the value, and the others wait for it. If that fails twice,
-        each waiting caller computes its own value.
+        Only one caller across all processes computes the value, and the others wait for it. If that fails, they
+        wait briefly for a second attempt, and then each computes its own value.
 
         If the cache is unavailable, `load` is called within a second and its result is not cached. Later calls skip
         the cache until a background probe shows that it is available again.
