@@ -51,6 +51,8 @@ CLOSED_TOPIC = "raft.closed"
 ENDED_TOPIC = "raft.ended"
 #: Event topic: the connection to a peer broke or was refused. The body is the peer's id.
 PEER_LOST_TOPIC = "raft.peer_lost"
+#: Event topic: this process has resumed after a pause. The body is the length of the pause in milliseconds.
+PAUSED_TOPIC = "raft.paused"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
 #: While this many disk operations are queued, the node drops messages that only wait for earlier writes, such as
@@ -404,6 +406,7 @@ class RaftNode(Driver):
                 self.stalls += pause_ms > STALL_MS
                 self.core.paused(pause_ms, now_ms)
                 self.on_pause(now_ms - pause_ms, now_ms)
+                self.applier.announce(PAUSED_TOPIC, pause_ms)
             messages, self._messages = self._messages, []
             lost_peers, self._lost_peers = self._lost_peers, []
             if now_ms >= self.pulse.due_ms:

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC, RaftNode
 from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.raft.snapshots.yielding import in_batches
 from mufakat_server.raft.state_machine import VERSION_0
@@ -43,6 +43,8 @@ RETRY_S = 0.1
 WAIT_GRACE_S = 2.0
 #: The time in which a client must repeat a request that a node has given up. A free lock waits that long for it.
 KEEP_PLACE_MS = 3_000
+#: After a pause of this length, a disconnect may only mean that the client has left for another node.
+FROZEN_MS = 2_000
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
@@ -137,6 +139,9 @@ class LockWaits:
             node, lambda requests: _cancel_all(requests, keep_place_ms(node)), _cancel_one, background,
             size_of=lambda request: len(request.keys),
         )  # fmt: skip
+        #: Number of pauses of at least `FROZEN_MS`.
+        self._freezes = 0
+        node.subscribe(PAUSED_TOPIC, self._on_paused)
         node.subscribe(OUTCOME_TOPIC, self._on_outcome)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._refuse_all)
@@ -164,13 +169,12 @@ class LockWaits:
             RaftError: see `RaftNode.propose`. The request is then cancelled, unless it was certainly not applied.
         """
         wait = self._waits[command.waiter] = Wait(command)
-        stalls = self._node.stalls
+        freezes = self._freezes
         try:
             answer = await self._retry_until_decided(call, wait, command)
         except (asyncio.CancelledError, OutcomeUnknown):
             if wait.refusal is None:
-                # A client also disconnects from a node that was frozen.
-                self._cancel(command, keeps_place=self._node.stalls != stalls)
+                self._cancel(command, keeps_place=self._freezes != freezes)
             raise
         finally:
             del self._waits[command.waiter]
@@ -244,6 +248,9 @@ class LockWaits:
     def _cancel(self, command: Acquire | AcquireMany, *, keeps_place: bool = False) -> None:
         cancellations = self._refusals if keeps_place else self._cancellations
         cancellations.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
+
+    def _on_paused(self, pause_ms: int) -> None:
+        self._freezes += pause_ms >= FROZEN_MS
 
     def _on_outcome(self, event: WaitOutcome) -> None:
         wait = self._waits.get(event.waiter)

@@ -13,11 +13,12 @@ from typing import Any
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
-from mufakat_server.services.lock.local.waiting import LockWaits
+from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.lock.local.waiting import FROZEN_MS, LockWaits, keep_place_ms
 from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from tests.services.calls import FakeCall
@@ -131,7 +132,7 @@ class Node:
             task.cancel()
         await self.background.stop()
         self.begin_boot()
-        await self.world.say(DropWaiters(self.id, self.boot), self)
+        await self.world.say(DropWaiters(self.id, self.boot, keep_place_ms(self)), self)
 
 
 def _fail(future: asyncio.Future, error: RaftError) -> None:
@@ -188,13 +189,14 @@ class World:
                 await node.restart()
             elif what < 0.8:
                 node.lags = True
+                node.tell([(PAUSED_TOPIC, FROZEN_MS)])
                 await asyncio.sleep(choose.random() * 0.5)
                 node.lags = False
                 if choose.random() < 0.6 and self.newest().applied > node.applied:
                     node.install_snapshot_of(self.newest())
                 self.catch_up()
             else:
-                await self.say(DropWaiters(node.id))
+                await self.say(DropWaiters(node.id, keep_ms=keep_place_ms(node)))
 
     async def use(self, owner: str) -> None:
         """Runs one client. Each round makes a few attempts to acquire a lock and abandons some of them."""
@@ -262,6 +264,8 @@ def _is_ok(task: asyncio.Task, connection: FakeCall) -> bool:
 
 async def _run(seed: int) -> World:
     world = World(seed)
+    if seed % 2 == 0:
+        await world.say(RaiseVersion(KNOWN))
     time = asyncio.create_task(world.keep_time())
     disturbing = asyncio.create_task(world.disturb())
     await asyncio.gather(*(world.use(f"owner{number}") for number in range(CLIENTS)))
