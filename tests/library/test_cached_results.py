@@ -17,7 +17,7 @@ import mufakat
 import mufakat.sync
 
 if TYPE_CHECKING:
-    from sqlite3 import Connection  # noqa: F401
+    from sqlite3 import Connection  # noqa: F401  # named in the annotations below, which are strings
 
 Anything = TypeVar("Anything")
 DAY = date(2026, 1, 2)

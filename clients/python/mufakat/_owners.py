@@ -34,7 +34,7 @@ _CALLER: ContextVar[Caller | None] = ContextVar("mufakat_caller", default=None)
 
 
 def current_caller() -> Caller:
-    """Returns the caller of the calling method. A copy of a caller's context in its thread is the same caller."""
+    """Returns the owner for a method of the sync client. A copied context in the same thread keeps its owner."""
     frame: FrameType | None = sys._getframe(1).f_back
     while frame is not None and _may_leave_block_open(frame.f_code):
         frame = frame.f_back

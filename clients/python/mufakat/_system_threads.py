@@ -92,7 +92,7 @@ class Hub:
         self._loop.run_callback_threadsafe(self._gevent.spawn, function, *arguments)
 
     def run(self, work: Coroutine[Any, Any, Result], loop: asyncio.AbstractEventLoop) -> Future[Result]:
-        """Like `asyncio.run_coroutine_threadsafe`, but only this hub uses the future, for which greenlets wait."""
+        """Like `asyncio.run_coroutine_threadsafe`, but the future completes in this hub, so greenlets can wait."""
         future = Future[Result]()
         task: asyncio.Task[Result]
         # An active watcher also keeps the hub from raising `LoopExit` while all its greenlets wait.

@@ -99,8 +99,8 @@ class Caller:
         return True
 
     def await_result(self) -> None:
-        """Delays the deadline until the next `keep_waiting`. Other callers would take a lease that this caller gets
-        too late for a computation that has failed."""
+        """Delays the deadline until the next `keep_waiting`. Otherwise this caller could leave just before it gets
+        the lease. The other callers would count that unused lease as a failed computation."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None

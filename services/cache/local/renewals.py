@@ -1,4 +1,4 @@
-"""Renews the fill leases of clients that are computing a value, and ends a lease soon after its client has gone.
+"""Renews the fill leases of clients that are computing a value, and ends the lease of a disconnected client.
 
 A client keeps one `cache.renew` request open while it computes. That needs nothing from a busy process, and the
 operating system closes the connection if the process dies. The node then shortens the lease to `GRACE_MS`.
@@ -24,7 +24,7 @@ from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
 
 #: After a disconnect, the client has this long to repeat its request.
 GRACE_MS = 2_000
-#: An open request renews no lease that is too short by less than this. A quick computation then needs no log entry.
+#: A lease may be this much shorter than requested. A quick computation then needs no log entry for its renewal.
 TOLERANCE_MS = 500
 #: Maximum number of open requests per node.
 OPEN_MAX = 20_000

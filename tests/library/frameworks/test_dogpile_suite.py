@@ -15,7 +15,7 @@ def addresses(node):
 
 class Mufakat:
     backend = "mufakat"
-    config_args = {"arguments": ARGUMENTS}  # noqa: RUF012
+    config_args = {"arguments": ARGUMENTS}  # noqa: RUF012  # the suite reads this class attribute
 
 
 class TestBackend(Mufakat, fixtures._GenericBackendTestSuite):

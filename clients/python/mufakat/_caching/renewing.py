@@ -23,7 +23,7 @@ from ..errors import MufakatError, Refused
 LEASE_SECONDS = 30.0
 #: A request stays open for this part of that time.
 OPEN_SECONDS = 20.0
-#: The thread checks the event loops at this interval, and takes over from one that has not run meanwhile.
+#: The thread checks the event loops at this interval, and renews the leases of a blocked loop.
 CHECK_SECONDS = 0.5
 #: Event loop iterations until a request is written to a WebSocket.
 TURNS_TO_SEND = 2

@@ -98,6 +98,7 @@ class ResultType:
         try:
             restored = self.restore(decoded)
         except Exception:
+            # A conversion runs the program's own validators, which may raise any error.
             if self.is_enforced:
                 raise
         else:
@@ -208,7 +209,8 @@ def _read(given: Callable[..., Any]) -> ResultType:
     if (schema := _schema_of(returned)) is not None:
         # Only a class can hide a subclass, and the schema lists the classes.
         has_classes = "$defs" in schema or "model" in repr(schema)
-        # Programs rely on conversions and errors only if all of a function's annotations resolve without pydantic.
+        # Earlier releases converted a result, and raised on a mismatch, only if the two calls below succeed. Other
+        # functions must not start to raise.
         is_enforced = False
         with suppress(Exception):
             get_type_hints(function), msgspec.json.schema(returned)
@@ -249,10 +251,12 @@ def _schema_of(kind: Any) -> dict[str, Any] | None:
 
     def describe(custom: type) -> dict[str, Any]:
         if not is_model(custom):
+            # This is how a hook tells msgspec that it does not support a class.
             raise NotImplementedError
         return {"title": "model"}
 
     try:
         return msgspec.json.schema(kind, schema_hook=describe)
     except Exception:
+        # msgspec evaluates the annotations of each field, which may raise any error.
         return None
