@@ -77,10 +77,15 @@ class ScriptedNode:
         self.groups = ["lock", "queue", "cache"]
         #: The node ids to report in the greeting.
         self.nodes = ["n"]
+        self.site: dict[str, list[str]] = {}
+        #: The cluster id. A released node reports it only in `/health`.
+        self.cluster: str | None = None
+        self.is_released = False
         self.asked: list[ReceivedRequest] = []
         self.streams = 0
         app = web.Application()
         app.router.add_get("/stream", self._stream)
+        app.router.add_get("/health", self._health)
         self._server = TestServer(app)
 
     @property
@@ -117,11 +122,15 @@ class ScriptedNode:
     async def close(self) -> None:
         await self._server.close()
 
+    async def _health(self, request: web.Request) -> web.Response:
+        return web.json_response({"id": "n", "groups": self.groups, "cluster": self.cluster})
+
     async def _stream(self, request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse()
         await socket.prepare(request)
         self.streams += 1
         greeting = {"node": "n", "nodes": self.nodes, "groups": self.groups, "version": "1"}
+        greeting |= {"site": self.site} if self.is_released else {"site": self.site, "cluster": self.cluster}
         greeting["limits"] = {"frame_bytes": 1 << 20}
         await socket.send_str(msgspec.json.encode([(0, 100, greeting)]).decode())
         async for frame in socket:

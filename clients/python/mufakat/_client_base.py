@@ -87,7 +87,7 @@ class ClientBase:
             for each in tuple(holders):
                 each.on_lost()
 
-        self._calls = self._calls_to(self._addresses, on_lost)
+        self._calls = self._calls_to({}, on_lost)
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
@@ -102,10 +102,11 @@ class ClientBase:
 
     def new_calls(self) -> Calls:
         """Returns a request sender with connections of its own. Another thread may use it in its own event loop."""
-        return self._calls_to(self._calls.nodes.addresses, None)
+        return self._calls_to(self._calls.nodes.learned, None)
 
-    def _calls_to(self, addresses: Sequence[str], on_lost: OnLost | None) -> Calls:
-        return Calls(Nodes(addresses, self._headers, self._parse_float, self._trust, on_lost), self._timeout)
+    def _calls_to(self, learned: Mapping[str, str | None], on_lost: OnLost | None) -> Calls:
+        nodes = Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost, learned)
+        return Calls(nodes, self._timeout)
 
     @property
     def calls(self) -> Calls:

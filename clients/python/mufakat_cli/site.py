@@ -16,7 +16,8 @@ from typing import Any
 from aiohttp import WSServerHandshakeError
 
 from mufakat._arguments import ssl_context_for
-from mufakat._connection.link import NodeLost, Unreachable
+from mufakat._connection.http import read_health
+from mufakat._connection.link import NodeLost, Unreachable, is_other_cluster
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
 
@@ -51,7 +52,9 @@ class Site:
     """Streams to all nodes of a site. Use it with `async with`."""
 
     def __init__(self, connection_info: ConnectionInfo) -> None:
-        self._addresses = [*connection_info.addresses]
+        self._given = connection_info.addresses
+        #: The advertised addresses, each with the cluster id of the node that has advertised it.
+        self._learned: dict[str, str | None] = {}
         self._headers = {} if connection_info.token is None else {"Authorization": f"Bearer {connection_info.token}"}
         self._trust = ssl_context_for(connection_info.ca)
         self._gateway: WebSocketLink | None = None
@@ -81,6 +84,14 @@ class Site:
             return []
         scheme = self._gateway.address.partition("://")[0]
         return [f"{scheme}://{each}" for each in self._gateway.site.get(group, ())]
+
+    async def is_foreign(self, address: str) -> bool:
+        """Returns True if an advertised address leads to another cluster."""
+        try:
+            health = await read_health(self._session, address, self._headers)
+        except Unreachable:
+            return False
+        return is_other_cluster(self._learned.get(address), health.cluster)
 
     async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
@@ -138,15 +149,21 @@ class Site:
     async def _open_gateway(self) -> WebSocketLink:
         """Returns the stream to the gateway, and connects to a new gateway if necessary."""
         if self._gateway is None or not self._gateway.is_open:
-            self._gateway = await self._first_of(self._addresses)
-            scheme = self._gateway.address.partition("://")[0]
-            others = {f"{scheme}://{each}" for addresses in self._gateway.site.values() for each in addresses}
-            self._addresses += sorted(others - {*self._addresses})
+            self._gateway = await self._first_of((*self._given, *self._learned))
+            advertised = (each for group in self.groups for each in self.addresses_of(group))
+            self._learned |= {each: self._gateway.cluster for each in advertised if each not in self._given}
         return self._gateway
+
+    async def _open(self, address: str) -> WebSocketLink:
+        stream = await open_websocket(self._session, address, self._headers)
+        if is_other_cluster(self._learned.get(address), stream.cluster):
+            await stream.close()
+            raise Unreachable(f"{address} belongs to another cluster")
+        return stream
 
     async def _first_of(self, addresses: Iterable[str]) -> WebSocketLink:
         """Connects to all addresses concurrently and returns the first stream that opens."""
-        trying = [asyncio.create_task(open_websocket(self._session, each, self._headers)) for each in addresses]
+        trying = [asyncio.create_task(self._open(each)) for each in addresses]
         trouble: CommandFailed | None = None
         found: WebSocketLink | None = None
         try:

@@ -1,10 +1,12 @@
 """Gives `import` and `export` access to the cache of a cluster: its nodes, its limits and a copy of its keys."""
 
+import asyncio
 import ssl
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import compress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -45,6 +47,8 @@ class Target:
         self._cache_urls: list[str] = []
         self._urls: list[str] = []
         self._redis_addresses: list[str] = []
+        #: The advertised URLs that lead to another cluster.
+        self._foreign_urls: list[str] = []
         cluster.finish(self._find_nodes())
         # This request fails early if the token lacks the admin role, or the cache has no leader.
         self.capacity()
@@ -52,7 +56,10 @@ class Target:
     async def _find_nodes(self) -> None:
         async with Site(self._cluster.connection_info) as site:
             (responses,) = await site.ask_all("node.status")
-            self._cache_urls = site.addresses_of(GROUP)
+            advertised = site.addresses_of(GROUP)
+            verdicts = await asyncio.gather(*map(site.is_foreign, advertised))
+        self._foreign_urls = [*compress(advertised, verdicts)]
+        self._cache_urls = [url for url in advertised if url not in self._foreign_urls]
         # The user's addresses may be the only reachable ones, for example behind a proxy.
         self._urls = [*dict.fromkeys((*self._cluster.connection_info.addresses, *self._cache_urls))]
         nodes = [each for each in responses.values() if isinstance(each, dict) and GROUP in each["groups"]]
@@ -60,6 +67,12 @@ class Target:
         self._redis_addresses = [node["redis"] for node in nodes if node.get("redis")]
 
     def redis_endpoints(self) -> list[Endpoint]:
+        # The Redis protocol has no cluster id. Its addresses are on the same hosts, so they are not safe either.
+        if self._foreign_urls:
+            raise ClusterError(
+                f"The cluster advertises {self._foreign_urls[0]}, which leads to another cluster from here. Correct "
+                "MUFAKAT_SITE and MUFAKAT_REDIS_SITE, or run the command on the cluster's host."
+            )
         if not self._redis_addresses:
             raise ClusterError("No cache node has a Redis port. Set MUFAKAT_REDIS_PORT, and restart the nodes.")
         info = self._cluster.connection_info

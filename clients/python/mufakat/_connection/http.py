@@ -79,6 +79,12 @@ class Sessions(NamedTuple):
     polling: ClientSession
 
 
+class Health(NamedTuple):
+    node: str | None
+    groups: frozenset[str]
+    cluster: str | None
+
+
 class HttpLink:
     """An HTTP connection to one node, with the same interface as `WebSocketLink`."""
 
@@ -87,13 +93,11 @@ class HttpLink:
         sessions: Sessions,
         address: str,
         headers: Mapping[str, str],
-        groups: frozenset[str],
+        health: Health,
         parse_float: ParseFloat | None,
-        node: str | None,
     ) -> None:
-        self._node = node
+        self._node, self.groups, self.cluster = health
         self.address = address
-        self.groups = groups
         self.site: Mapping[str, Sequence[str]] = {}
         self.is_open: bool = True
         self._sessions = sessions
@@ -173,7 +177,7 @@ class HttpLink:
         loop, failures = asyncio.get_running_loop(), 0
         while self.is_open:
             try:
-                node, _ = await _health(self._sessions.quick, self.address, self._headers)
+                node = (await read_health(self._sessions.quick, self.address, self._headers)).node
             except Unreachable:
                 failures += 1
                 for timeout in self._late if failures >= FAILED_PROBES_MAX else ():
@@ -310,18 +314,15 @@ async def open_http(
     sessions: Sessions, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
 ) -> HttpLink:
     """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
-    node, groups = await _health(sessions.quick, address, headers)
-    return HttpLink(sessions, address, headers, groups, parse_float, node)
+    return HttpLink(sessions, address, headers, await read_health(sessions.quick, address, headers), parse_float)
 
 
-async def _health(
-    session: ClientSession, address: str, headers: Mapping[str, str]
-) -> tuple[str | None, frozenset[str]]:
-    """Returns the id and the groups of the node at `address`. Raises `Unreachable`."""
+async def read_health(session: ClientSession, address: str, headers: Mapping[str, str]) -> Health:
+    """Returns the identity of the node at `address`. Raises `Unreachable`."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/health", headers=headers) as response:
             health = _json.decode(await response.read(), type=dict[str, Any])
-            return health.get("id"), frozenset(health["groups"])
+            return Health(health.get("id"), frozenset(health["groups"]), health.get("cluster"))
     except (msgspec.MsgspecError, KeyError, TypeError) as error:
         raise Unreachable(f"{address} is not the client port of a node") from error
     except (OSError, ClientError, TimeoutError) as error:

@@ -3,6 +3,9 @@
 The client starts with a few addresses and learns the others from the nodes. It keeps using a node until that node
 fails; a failed node is then tried last for a while. Nodes are tried in random order to spread the clients, and a
 slow connection attempt does not block the next attempt.
+
+An advertised address, such as 127.0.0.1:8100, may lead to another cluster on the client's own machine. So a learned
+node must report the same cluster id as the node that has advertised it. The user's own addresses are not checked.
 """
 
 from __future__ import annotations
@@ -18,8 +21,8 @@ from urllib.parse import urlsplit
 from aiohttp import ClientSession, WSServerHandshakeError
 
 from ..errors import Refused
-from .http import HttpLink, Sessions, open_http
-from .link import OnLost, ParseFloat, Unreachable
+from .http import Health, HttpLink, Sessions, open_http, read_health
+from .link import OnLost, ParseFloat, Unreachable, is_other_cluster
 from .sessions import open_polling_session, open_session
 from .websocket import NoWebSocket, WebSocketLink, open_websocket
 
@@ -50,6 +53,13 @@ class Node:
     connecting: asyncio.Task[Node] | None = None
     #: Until this time, other nodes are tried first.
     avoided_until_s: float = 0.0
+    is_given: bool = False
+    #: The cluster id of the node that has last advertised this address.
+    cluster: str | None = None
+
+
+class OtherCluster(Unreachable):
+    """An advertised address leads to a node of another cluster."""
 
 
 class Nodes:
@@ -62,8 +72,10 @@ class Nodes:
         parse_float: ParseFloat | None = None,
         trust: SSLContext | None = None,
         on_lost: OnLost | None = None,
+        learned: Mapping[str, str | None] | None = None,
     ) -> None:
-        self._nodes = {address: Node(address) for address in addresses}
+        self._nodes = {address: Node(address, is_given=True) for address in addresses}
+        self._nodes |= {address: Node(address, cluster=id) for address, id in (learned or {}).items()}
         self._headers = headers
         self._parse_float = parse_float
         self._trust = trust
@@ -77,9 +89,9 @@ class Nodes:
         self.is_closed: bool = False
 
     @property
-    def addresses(self) -> tuple[str, ...]:
-        """The given and the discovered addresses. Any thread may read them."""
-        return tuple(self._nodes)
+    def learned(self) -> dict[str, str | None]:
+        """The discovered addresses, each with the cluster id that it must report. Any thread may read them."""
+        return {node.address: node.cluster for node in tuple(self._nodes.values()) if not node.is_given}
 
     def chosen(self, group: str) -> Link | None:
         """Returns the open connection to the current node of the group, or None."""
@@ -131,8 +143,9 @@ class Nodes:
                 if address not in self._nodes and len(self._nodes) < NODES_MAX:
                     self._nodes[address] = Node(address, frozenset())
                 node = self._nodes.get(address)
-                if node is not None and node.groups is not None:
-                    node.groups |= {group}
+                if node is not None:
+                    node.cluster = link.cluster or node.cluster
+                    node.groups = None if node.groups is None else node.groups | {group}
         return all(map(self._candidates, site))
 
     async def wait_cancelled(self, seconds: float) -> None:
@@ -170,14 +183,14 @@ class Nodes:
                 try:
                     node = each.result()
                 except (Unreachable, Refused) as error:
-                    # Prefer reporting denied access over connection errors.
-                    trouble = trouble if isinstance(trouble, Refused) else error
+                    # Denied access and a wrong cluster explain more than a connection error.
+                    trouble = trouble if isinstance(trouble, Refused | OtherCluster) else error
                     continue
                 if node.link is not None and group in node.link.groups:
                     self._chosen[group] = node
                     return node.link
         for node in self._nodes.values():
-            if node.link is not None and node.link.is_open:
+            if node.link is not None and node.link.is_open and not isinstance(trouble, OtherCluster):
                 return node.link
         raise trouble
 
@@ -204,31 +217,50 @@ class Nodes:
         return node.connecting
 
     async def _open(self, node: Node) -> Node:
-        """Connects by WebSocket, or else by plain HTTP. Raises `Unreachable` or `Refused`."""
+        """Connects to the node, unless it is connected. Raises `Unreachable` or `Refused`."""
         if node.link is None or not node.link.is_open:
-            if self._session is None:
-                self._session = open_session(self._trust)
+            session = self._session = self._session or open_session(self._trust)
             try:
-                node.link = await open_websocket(
-                    self._session,
-                    node.address,
-                    self._headers,
-                    parse_float=self._parse_float,
-                    on_lost=self._on_lost,
-                )
-            except NoWebSocket:
-                self._polling = self._polling or open_polling_session(self._trust)
-                sessions = Sessions(self._session, self._polling)
-                node.link = await open_http(sessions, node.address, self._headers, self._parse_float)
-            except WSServerHandshakeError as error:
-                reason = "unauthenticated" if error.status == 401 else "forbidden"
-                raise Refused(_HANDSHAKE[error.status], reason=reason) from None
+                link = await self._open_link(session, node.address)
+                try:
+                    await self._check_cluster(session, node, link.cluster)
+                except BaseException:
+                    await link.close()
+                    raise
             except Unreachable:
                 node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
                 raise
-            node.groups = node.link.groups
-            self.learn(node.link, node.link.site)
+            node.link, node.groups = link, link.groups
+            self.learn(link, link.site)
         return node
+
+    async def _open_link(self, session: ClientSession, address: str) -> Link:
+        """Connects by WebSocket, or else by plain HTTP."""
+        try:
+            return await open_websocket(
+                session, address, self._headers, parse_float=self._parse_float, on_lost=self._on_lost
+            )
+        except NoWebSocket:
+            self._polling = self._polling or open_polling_session(self._trust)
+            return await open_http(Sessions(session, self._polling), address, self._headers, self._parse_float)
+        except WSServerHandshakeError as error:
+            reason = "unauthenticated" if error.status == 401 else "forbidden"
+            raise Refused(_HANDSHAKE[error.status], reason=reason) from None
+
+    async def _check_cluster(self, session: ClientSession, node: Node, reported: str | None) -> None:
+        """Raises `OtherCluster` if a learned node has reported an unexpected cluster id."""
+        expected = node.cluster
+        if node.is_given or not is_other_cluster(expected, reported):
+            return
+        # The whole cluster may have a new id, for example after a restore on new disks.
+        given = (each.address for each in self._nodes.values() if each.is_given)
+        asked = (read_health(session, address, self._headers) for address in given)
+        found = await asyncio.gather(*asked, return_exceptions=True)
+        if not any(isinstance(each, Health) and each.cluster == reported for each in found):
+            raise OtherCluster(
+                f"the advertised address {node.address} leads to cluster {reported}, not to {expected}; correct "
+                "MUFAKAT_SITE on the nodes, or give the client the addresses of all services"
+            )
 
 
 def _retrieve_exception(task: asyncio.Task[Any]) -> None:

@@ -28,6 +28,7 @@ from aiohttp import (
 )
 
 from .._encoding import encode
+from .http import read_health
 from .link import (
     ANSWER_SECONDS,
     TIMEOUT_MS_MAX,
@@ -58,6 +59,8 @@ CHECK_SECONDS = 0.25
 #: At most this many pauses of the client extend one silence, so that a busy client still detects a frozen node.
 #: Sending a ping and reading its pong takes three iterations of the event loop.
 PAUSES_MAX = 3
+#: Timeout for the cluster id of an older node. It is a part of `CONNECT_SECONDS`.
+HEALTH_SECONDS = 1.0
 #: Timeout for the node's close frame.
 CLOSE_SECONDS = 0.5
 
@@ -91,6 +94,8 @@ class WebSocketLink:
         self.groups: frozenset[str] = frozenset(map(str, greeting["groups"]))
         #: The `host:port` addresses of each group, if the node reports them.
         self.site: Mapping[str, Sequence[str]] = greeting.get("site", {})
+        #: The cluster id, or None if the node reports none.
+        self.cluster: str | None = greeting.get("cluster")
         #: Ids of all nodes that this node knows.
         self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
         self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
@@ -414,6 +419,8 @@ async def open_websocket(
             )
             try:
                 ((_, _, greeting),) = _decode((await socket.receive()).data)
+                if "cluster" not in greeting and not node:
+                    greeting["cluster"] = await _cluster_in_health(session, address, headers)
                 return WebSocketLink(address, socket, greeting, parse_float, on_lost)
             except BaseException:
                 await socket.close()
@@ -426,3 +433,12 @@ async def open_websocket(
         raise NoWebSocket(f"{address} rejected the WebSocket with status {error.status}") from error
     except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError, KeyError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error
+
+
+async def _cluster_in_health(session: ClientSession, address: str, headers: Mapping[str, str]) -> str | None:
+    """Returns the cluster id of an older release, whose greeting lacks it. A proxy may pass on only the stream."""
+    try:
+        async with asyncio.timeout(HEALTH_SECONDS):
+            return (await read_health(session, address, headers)).cluster
+    except (Unreachable, TimeoutError):
+        return None
