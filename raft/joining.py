@@ -198,6 +198,15 @@ def _other_life(node: "RaftNode", request: JoinRequest, life: str) -> str:
     )
 
 
+def _other_owner(configuration: Configuration, request: JoinRequest) -> str:
+    """Returns the id under which the node's data directory was written, or "" if that may be the node's own id."""
+    if not configuration.incarnations:
+        # Restored data is not bound to an id yet.
+        return "" if request.node in configuration.members else " or ".join(configuration.members)
+    owners = [id for id, incarnation in configuration.incarnations if incarnation == request.incarnation]
+    return "" if request.node in owners else " or ".join(owners)
+
+
 def _reasons(replies: Mapping[NodeId, JoinReply], *verdicts: str) -> list[str]:
     return [reply.reason for reply in replies.values() if reply.verdict in verdicts]
 
@@ -343,6 +352,9 @@ class Joining:
         if not refusals and node.core.state.leader == NO_NODE:
             # Report a peer with another group identity or cluster id only while this node has no leader.
             refusals = _reasons(replies, OTHER_LIFE, OTHER_CLUSTER)
+        if (refusals or node.core.state.leader == NO_NODE) and (owner := _other_owner(configuration, request)):
+            # The other reasons would advise changing the members, although only a setting is wrong.
+            refusals = [f"its data belongs to {owner}, but this node is {node.id}; correct MUFAKAT_NODE_ID"]
         if refusals:
             self._set_not_ready(refusals[0])
         elif replies:

@@ -187,7 +187,7 @@ def _nodes_down(
     learners = {member.node for member in members if member.membership == "learner"}
     for node, response in status.items():
         if isinstance(response, NoResponse) and node in expected:
-            advice = f"`mufakat start {node}` starts it, on the host where you ran `mufakat up`."
+            advice = f"`mufakat start {node}` starts it, on the host that runs the cluster."
             if node in learners:
                 # A learner that does not respond may have been added with a wrong address, so mention that too.
                 advice = f"Start it. {_address_advice(node, responses)}"
@@ -223,8 +223,8 @@ def _not_ready(members: Sequence[Member], too_new: Mapping[str, Mapping[str, str
     for member in members:
         if member.group in too_new.get(member.node, ()):
             continue
-        # Skip groups without a leader, because `_leaders` already reports them.
-        if member.state == "unready" and leader_of(members, member.group) is not None:
+        # `_leaders` already reports a group without a leader, but not a wrong node id as its cause.
+        if (member.state == "unready" and leader_of(members, member.group)) or "MUFAKAT_NODE_ID" in member.why:
             groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")
