@@ -48,7 +48,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help
-.PHONY: up down status logs kill-leader scale dev
+.PHONY: up down status logs kill-leader start scale dev
 .PHONY: test test-long test-nightly test-all test-deployment test-docker test-redis lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
@@ -64,9 +64,21 @@ LOWER_CASE := $(strip $(foreach name,group mode n node part port_offset timeout 
 $(if $(LOWER_CASE),$(error Write the variable `$(firstword $(LOWER_CASE))` in upper case))
 BARE_GROUP := $(firstword $(filter lock queue cache,$(if $(filter kill-leader scale,$(MAKECMDGOALS)),$(MAKECMDGOALS))))
 $(if $(BARE_GROUP),$(error Write GROUP=$(BARE_GROUP) instead of `$(BARE_GROUP)`))
+BARE_NODE := $(firstword $(filter-out queue cache,$(filter node% queue% cache%,$(MAKECMDGOALS))))
+NAMED_NODE := $(or $(BARE_NODE),$(if $(call ON_COMMAND_LINE,NODE),$(NODE)))
+ifneq ($(filter logs start,$(MAKECMDGOALS)),)
+$(if $(BARE_NODE),$(error Write NODE=$(BARE_NODE) instead of `$(BARE_NODE)`))
+else ifneq ($(NAMED_NODE),)
+$(if $(filter kill-leader,$(MAKECMDGOALS)),$(error `kill-leader` takes GROUP=lock|queue|cache, not a node. \
+	To kill that node, run `$(BIN)/mufakat kill $(NAMED_NODE)`))
+$(if $(filter scale,$(MAKECMDGOALS)),$(error `scale` takes GROUP=lock|queue|cache, not a node))
+$(if $(filter down,$(MAKECMDGOALS)),$(error `down` stops all nodes. To stop one, run `$(BIN)/mufakat stop $(NAMED_NODE)`))
+endif
+$(if $(and $(filter start,$(MAKECMDGOALS)),$(if $(NODE),,1)),$(error Name a node, as in `make start NODE=node1`. \
+	`make up` starts the cluster))
 
 # These targets run `mufakat`, which then gives its advice as make commands.
-up down status logs kill-leader scale monitoring: export _MUFAKAT_CALLER := make
+up down status logs kill-leader start scale monitoring: export _MUFAKAT_CALLER := make
 
 # `##@ Title` starts a group that `make help` shows. For `##@ topic: summary`, it shows only the summary.
 help:
@@ -96,6 +108,9 @@ logs: $(RUN)  ## follow the logs of all nodes, or of one: NODE=node1
 
 kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache; FORCE=1 never asks
 	@$(BIN)/mufakat kill-leader --group $(GROUP) $(if $(filter 1,$(FORCE)),--force)
+
+start: $(RUN)  ## restart a killed or stopped node: NODE=node1
+	@$(BIN)/mufakat start $(NODE) $(if $(TIMEOUT),--timeout $(TIMEOUT))
 
 scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes
 	@$(BIN)/mufakat scale --group $(GROUP) $(or $(N),3) $(if $(TIMEOUT),--timeout $(TIMEOUT))

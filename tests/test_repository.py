@@ -138,6 +138,12 @@ def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
     [
         ("kill-leader cache", "Write GROUP=cache"),
         ("kill-leader group=cache", "`group` in upper case"),
+        ("kill-leader NODE=cache1", "takes GROUP=lock|queue|cache, not a node"),
+        ("kill-leader cache1", "kill cache1`"),
+        ("scale NODE=cache1 N=5", "not a node"),
+        ("down NODE=cache1", "stop cache1`"),
+        ("start cache1", "Write NODE=cache1"),
+        ("start", "`make start NODE=node1`"),
         ("scale GROUP=cache n=5", "`n` in upper case"),
     ],
 )

@@ -13,6 +13,7 @@ from mufakat_cli.advice import CALLER_VARIABLE, advice, assignment, command_line
 from mufakat_cli.commands import DATA
 from mufakat_cli.errors import paused
 from mufakat_cli.findings import DEAD_LETTERS_MANY, findings_of
+from mufakat_cli.site import NoResponse
 from tests.cluster.doc_runner import shell_for_make
 from tests.cluster.tools import ROOT, free_port_offset, mufakat
 
@@ -30,7 +31,7 @@ COMBINED = "docker compose -f docker-compose.combined.yml"
         ("make", "mufakat logs node2", "make logs NODE=node2"),
         ("make", "mufakat logs node2 node3", "env/bin/mufakat logs node2 node3"),
         ("make", "mufakat down --wipe", "env/bin/mufakat down --wipe"),
-        ("make", "mufakat start node2", "env/bin/mufakat start node2"),
+        ("make", "mufakat start node2", "make start NODE=node2"),
         ("docker compose", "mufakat start node2", "docker compose start node2"),
         (COMBINED, "mufakat queue redrive jobs", f"{COMBINED} exec node3 mufakat queue redrive jobs"),
     ],
@@ -50,6 +51,7 @@ def test_advice_has_the_syntax_of_the_caller(monkeypatch, caller, written, shown
         "down",
         "status",
         "logs node2",
+        "start node2",
         "kill-leader --group queue --force",
         "scale --group cache 5",
     ],
@@ -78,6 +80,19 @@ def test_names_in_errors_and_findings_are_not_rewritten(monkeypatch, capsys, nam
     assert error.startswith(f"`{name}` is paused") and "`docker compose exec node3 mufakat queue resume`" in error
     assert f"The queue `{name}` has" in finding and f"mufakat queue redrive '{name}'`" in finding
     assert f"`docker compose exec node3 mufakat lock status '{name}'`" == suggest("lock", "status", name)
+
+
+def test_library_alone_advises_no_command_that_it_lacks(monkeypatch):
+    monkeypatch.setattr("importlib.metadata.entry_points", lambda **_: [])
+    away = findings_of({"n1": NoResponse("does not respond")}, {}, [], [], ["lock"])
+
+    lost = CliRunner().invoke(DATA, ["cache", "get", "k"], env={"MUFAKAT_NODES": None})
+    monkeypatch.setattr(doctor, "_check_cluster", lambda _: (away, ""))
+    found = CliRunner().invoke(DATA, ["doctor"])
+
+    assert lost.output.startswith("Specify the address of a node: --node") and "`mufakat" not in lost.output
+    assert "mufakat up" not in found.output
+    assert found.output.endswith("on the nodes' host, which has the server package: start.\n")
 
 
 def test_invalid_value_is_reported_with_its_make_variable(surroundings, monkeypatch):

@@ -31,7 +31,7 @@ MAKE_VARIABLES = {
     "--force": "FORCE",
 }
 #: The commands that are make targets, each with the make variable of its positional argument, if it has one.
-MAKE_TARGETS = {"up": "", "down": "", "status": "", "kill-leader": "", "logs": "NODE", "scale": "N"}
+MAKE_TARGETS = {"up": "", "down": "", "status": "", "kill-leader": "", "start": "NODE", "logs": "NODE", "scale": "N"}
 #: The commands that Compose has under the same name.
 COMPOSE_COMMANDS = frozenset({"up", "down", "start", "stop", "kill", "logs"})
 

@@ -41,6 +41,13 @@ class ConnectionInfo(NamedTuple):
     ca: str | None = None
 
 
+def has_server() -> bool:
+    """Returns True if the server package is installed, which adds commands such as `up` and `logs`."""
+    from importlib.metadata import entry_points
+
+    return bool(entry_points(group=GROUP, name="here"))
+
+
 def find_here() -> ConnectionInfo | None:
     """Returns the cluster on this host, or None if no cluster is running or the server package is not installed."""
     from importlib.metadata import entry_points
@@ -98,9 +105,11 @@ class Cluster:
 
         here = None if self._nodes else find_here()
         if here is None and not self._nodes:
+            how = "--node http://HOST:PORT, or MUFAKAT_NODES in the environment."
+            if not has_server():
+                raise NoCluster(f"Specify the address of a node: {how}")
             raise NoCluster(
-                f"No cluster is running on this host. Start one with {suggest('up')}, or specify an address: "
-                "--node http://HOST:PORT, or MUFAKAT_NODES in the environment."
+                f"No cluster is running on this host. Start one with {suggest('up')}, or specify an address: {how}"
             )
         ca = self._ca or (here.ca if here else None)
         with _as_bad_parameter("--node"):

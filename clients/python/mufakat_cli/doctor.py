@@ -3,6 +3,7 @@
 The cluster checks are in `mufakat_cli.findings`. The data directory checks are in the server package.
 """
 
+import re
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -11,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from . import COMMANDS
 from .advice import advice
-from .connection import GROUP, Cluster, with_cluster_and_json
+from .connection import GROUP, Cluster, has_server, with_cluster_and_json
 from .errors import SERVER_HINT, CommandFailed
 from .output import visible
 
@@ -43,6 +45,9 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
             click.echo(visible(f"- {advice(each.what, each.names)}"))
             if each.advice:
                 click.echo(visible(f"  {advice(each.advice, each.names)}"))
+        advised = {name for each in found for name in re.findall(r"`mufakat ([a-z-]+)", each.advice)}
+        if not has_server() and (missing := sorted(advised - COMMANDS.keys())):
+            click.echo(f"Run these commands on the nodes' host, which has the server package: {', '.join(missing)}.")
         if not found:
             click.echo(visible(well))
 

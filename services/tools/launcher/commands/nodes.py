@@ -8,7 +8,7 @@ from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
 from ..home import DOWN, UP, Cluster, Home
 from ..inspection.calls import Calls
-from ..inspection.cluster_view import cluster_view_of
+from ..inspection.cluster_view import ClusterView, cluster_view_of
 from ..inspection.quorum import confirm_outage
 from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 from ..printing import echo
@@ -134,10 +134,24 @@ def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False
         killed_at = time.monotonic()
         backend.kill(member.node)
     echo(f"{leader_id}{_pid(member.process)} was the leader of {group} in term {led.term} and was killed.")
+    _require_majority(backend, view, group, leader_id)
     new_id, leading = _newer_leader(backend, group, led.term)
     seconds = time.monotonic() - killed_at
     echo(f"{new_id} is now the leader of {group} in term {leading.term}, {seconds:.2f} s after the kill.")
     echo(_restart_hint(backend, member.node))
+
+
+def _require_majority(backend: Backend, view: ClusterView, group: str, killed: str) -> None:
+    """Raises ClusterError if too few voters are left for an election. `view` is from before the kill."""
+    voters = view.voters(group)
+    down = [each.node for each in voters if each.node.id == killed or each.process.state in ("stopped", "dead")]
+    left = len(voters) - len(down)
+    if left <= len(voters) // 2:
+        hints = " ".join(_restart_hint(backend, node) for node in down)
+        raise ClusterError(
+            f"No new leader of {group} can be elected: {left} of its {len(voters)} voters "
+            f"{'runs' if left == 1 else 'run'}, which is no majority. {hints}"
+        )
 
 
 def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupReport]:

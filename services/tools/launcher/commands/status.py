@@ -23,6 +23,9 @@ UNKNOWN = "-"
 
 HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
 
+#: The body of the first request that `mufakat up` suggests.
+_EXAMPLE = '{"key": "A", "client_id": "client1", "ttl": 60}'
+
 
 def state_of(member: ClusterMember, group: str = "") -> str:
     """Returns the STATE column of a node.
@@ -233,6 +236,6 @@ def next_steps(backend: Backend) -> str:
     trusting = f"--cacert {shlex.quote(credentials.ca)} " if credentials.ca else ""
     return f"""Try next:
   open {url}/ in a browser
-  curl -s {trusting}{url}/lock/acquire -H 'Content-Type: application/json' -d '{{"key": "A", "client_id": "client1"}}'
+  curl -s {trusting}{url}/lock/acquire -H 'Content-Type: application/json' -d '{_EXAMPLE}'
   {command_line("status")}
   {command_line("kill-leader --group lock")}"""
