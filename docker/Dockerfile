@@ -28,7 +28,7 @@ RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src 
 FROM ${MUFAKAT_BASE_IMAGE}
 
 RUN useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin mufakat \
-    && install --directory --owner mufakat --group mufakat --mode 0700 /var/lib/mufakat
+    && install --directory --owner mufakat --group mufakat --mode 0700 /var/lib/mufakat /var/lib/mufakat-shared
 
 COPY --from=build /opt/mufakat /opt/mufakat
 

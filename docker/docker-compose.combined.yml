@@ -35,19 +35,29 @@ x-environment: &environment
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
   MUFAKAT_CLUSTER_ID: ${MUFAKAT_CLUSTER_ID:-}
-  # The client addresses of each group. Clients receive them so that they can fail over to another node.
-  MUFAKAT_SITE: "lock=127.0.0.1:${MUFAKAT_PORT_NODE1:-8001},127.0.0.1:${MUFAKAT_PORT_NODE2:-8002},\
-    127.0.0.1:${MUFAKAT_PORT_NODE3:-8003};\
-    queue=127.0.0.1:${MUFAKAT_PORT_NODE1:-8001},127.0.0.1:${MUFAKAT_PORT_NODE2:-8002},\
-    127.0.0.1:${MUFAKAT_PORT_NODE3:-8003};\
-    cache=127.0.0.1:${MUFAKAT_PORT_NODE1:-8001},127.0.0.1:${MUFAKAT_PORT_NODE2:-8002},\
-    127.0.0.1:${MUFAKAT_PORT_NODE3:-8003}"
+  # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file. The names of this setting and of
+  # _MUFAKAT_SITE_INTERNAL begin with an underscore, because older images reject unknown MUFAKAT_ variables.
+  _MUFAKAT_CLUSTER_ID_FILE: /var/lib/mufakat-shared/cluster-id
+  # The client addresses of each group, outside and inside the Compose network. Clients receive them to find the other
+  # nodes. A node replaces 0.0.0.0 by the host that the client has used.
+  MUFAKAT_SITE: "lock=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8001},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8002},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8003};\
+    queue=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8001},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8002},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8003};\
+    cache=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8001},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8002},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8003}"
+  _MUFAKAT_SITE_INTERNAL: "lock=node1:8001,node2:8002,node3:8003;\
+    queue=node1:8001,node2:8002,node3:8003;\
+    cache=node1:8001,node2:8002,node3:8003"
   # The Redis port inside each container that hosts the cache (0 disables it), and the external addresses of these
   # ports.
   MUFAKAT_REDIS_PORT: ${MUFAKAT_CONTAINER_REDIS_PORT:-6380}
-  MUFAKAT_REDIS_SITE: "node1=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE1:-6380},\
-    node2=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE2:-6381},\
-    node3=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE3:-6382}"
+  MUFAKAT_REDIS_SITE: "node1=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE1:-6380},\
+    node2=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE2:-6381},\
+    node3=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE3:-6382}"
   # For `mufakat` commands in a container: this sets the syntax of their advice, and MUFAKAT_NODES their node.
   _MUFAKAT_CALLER: ${_MUFAKAT_CALLER:-docker compose -f docker-compose.combined.yml}
   # These settings are passed through from the environment. If one is not set, the node uses its default.
@@ -126,6 +136,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE1:-6380}:6380"
     volumes:
       - combined-node1:/var/lib/mufakat
+      - combined-cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -141,6 +152,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE2:-6381}:6380"
     volumes:
       - combined-node2:/var/lib/mufakat
+      - combined-cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -156,6 +168,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE3:-6382}:6380"
     volumes:
       - combined-node3:/var/lib/mufakat
+      - combined-cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -180,6 +193,7 @@ volumes:
   # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/security.md), and unless
   # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/security.md).
   certs:
+  combined-cluster-id:
   combined-node1:
   combined-node2:
   combined-node3:

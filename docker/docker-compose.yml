@@ -35,13 +35,23 @@ x-environment: &environment
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
   MUFAKAT_CLUSTER_ID: ${MUFAKAT_CLUSTER_ID:-}
-  # The client addresses of each group. A node returns them when it gets a request for a group that it does not host.
-  MUFAKAT_SITE: "lock=127.0.0.1:${MUFAKAT_PORT_NODE1:-8000},127.0.0.1:${MUFAKAT_PORT_NODE2:-8001},\
-    127.0.0.1:${MUFAKAT_PORT_NODE3:-8002};\
-    queue=127.0.0.1:${MUFAKAT_PORT_QUEUE1:-8100},127.0.0.1:${MUFAKAT_PORT_QUEUE2:-8101},\
-    127.0.0.1:${MUFAKAT_PORT_QUEUE3:-8102};\
-    cache=127.0.0.1:${MUFAKAT_PORT_CACHE1:-8200},127.0.0.1:${MUFAKAT_PORT_CACHE2:-8201},\
-    127.0.0.1:${MUFAKAT_PORT_CACHE3:-8202}"
+  # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file. The names of this setting and of
+  # _MUFAKAT_SITE_INTERNAL begin with an underscore, because older images reject unknown MUFAKAT_ variables.
+  _MUFAKAT_CLUSTER_ID_FILE: /var/lib/mufakat-shared/cluster-id
+  # The client addresses of each group, outside and inside the Compose network. Clients receive them to find the other
+  # nodes. A node replaces 0.0.0.0 by the host that the client has used.
+  MUFAKAT_SITE: "lock=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8000},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8001},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8002};\
+    queue=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE1:-8100},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE2:-8101},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE3:-8102};\
+    cache=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE1:-8200},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE2:-8201},\
+    ${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE3:-8202}"
+  _MUFAKAT_SITE_INTERNAL: "lock=node1:8000,node2:8001,node3:8002;\
+    queue=queue1:8100,queue2:8101,queue3:8102;\
+    cache=cache1:8200,cache2:8201,cache3:8202"
   # The addresses at which the nodes reach each other, so that the web page of any node can show all nodes.
   MUFAKAT_SITE_NODES: "node1=node1:8000,node2=node2:8001,node3=node3:8002,\
     queue1=queue1:8100,queue2=queue2:8101,queue3=queue3:8102,\
@@ -49,9 +59,9 @@ x-environment: &environment
   # The Redis port inside each container that hosts the cache (0 disables it), and the external addresses of these
   # ports.
   MUFAKAT_REDIS_PORT: ${MUFAKAT_CONTAINER_REDIS_PORT:-6380}
-  MUFAKAT_REDIS_SITE: "cache1=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE1:-6380},\
-    cache2=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE2:-6381},\
-    cache3=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE3:-6382}"
+  MUFAKAT_REDIS_SITE: "cache1=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE1:-6380},\
+    cache2=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE2:-6381},\
+    cache3=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE3:-6382}"
   # For `mufakat` commands in a container: this sets the syntax of their advice, and MUFAKAT_NODES their node.
   _MUFAKAT_CALLER: ${_MUFAKAT_CALLER:-docker compose}
   # These settings are passed through from the environment. If one is not set, the node uses its default.
@@ -139,6 +149,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8000}:8000"
     volumes:
       - node1:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -153,6 +164,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8001}:8001"
     volumes:
       - node2:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -167,6 +179,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8002}:8002"
     volumes:
       - node3:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -181,6 +194,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE1:-8100}:8100"
     volumes:
       - queue1:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -195,6 +209,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE2:-8101}:8101"
     volumes:
       - queue2:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -209,6 +224,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE3:-8102}:8102"
     volumes:
       - queue3:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -224,6 +240,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE1:-6380}:6380"
     volumes:
       - cache1:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -239,6 +256,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE2:-6381}:6380"
     volumes:
       - cache2:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -254,6 +272,7 @@ services:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE3:-6382}:6380"
     volumes:
       - cache3:/var/lib/mufakat
+      - cluster-id:/var/lib/mufakat-shared
       - "${MUFAKAT_CERTS:-certs}:/certs:ro"
       - "${MUFAKAT_TOKEN_MOUNT:-certs}:/tokens:ro"
 
@@ -278,6 +297,7 @@ volumes:
   # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/security.md), and unless
   # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/security.md).
   certs:
+  cluster-id:
   node1:
   node2:
   node3:

@@ -51,6 +51,7 @@ from mufakat_server.services.base.node.environment import SYSTEM, Environment
 from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE as CANNOT_LISTEN_CODE
 from mufakat_server.services.base.node.exit_reasons import describe
 from mufakat_server.services.base.node.leaderless import watch_leaderless
+from mufakat_server.services.base.node.shared_cluster_id import share_cluster_id
 from mufakat_server.services.base.node.slow_entries import time_entries
 from mufakat_server.services.base.node.start_gate import StartGate
 from mufakat_server.services.base.node.tls_setup import encryption, watch_certificates
@@ -210,6 +211,8 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
             logger.critical(event, group=group, problem=damage.problem, advice=damage.advice)
     # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses them.
     await context.cluster.maybe_keep()
+    if path := settings.cluster_id_file:
+        context.shared_cluster_id = await asyncio.to_thread(share_cluster_id, Path(path), context.cluster.id)
     context.nodes = nodes
     prometheus.watch_host(context)
     prometheus.watch_pauses(context)

@@ -106,7 +106,14 @@ class Settings:
     site: Mapping[str, tuple[str, ...]] = _setting(
         {},
         "Client addresses of each group, which the node advertises to clients: lock=host:port,host:port;queue=... "
-        "Empty: the other groups are unknown.",
+        "If all are on 127.0.0.1 or 0.0.0.0, a client gets the host that it has used. Empty: the other groups are "
+        "unknown.",
+        parse_site,
+    )
+    site_internal: Mapping[str, tuple[str, ...]] = _setting(
+        {},
+        "Replaces MUFAKAT_SITE for nodes and clients inside a container network. Redis clients there get the hosts "
+        "in MUFAKAT_CLUSTER with MUFAKAT_REDIS_PORT.",
         parse_site,
     )
     site_nodes: Mapping[str, Address] = _setting(
@@ -127,11 +134,18 @@ class Settings:
         "the leader that admits this node.",
         parse_cluster_id,
     )
+    cluster_id_file: str = _setting(
+        "",
+        "File that all nodes share. Nodes without a cluster id report the id in it to clients, and create the file "
+        "with a random id if it is missing.",
+        parse_absolute_path,
+    )
     data_dir: str = _setting("", "Directory for Raft logs and snapshots. Empty: .mufakat/<node_id>.", parse_folder)
     heartbeat_ms: int = _setting(50, "Interval between the leader's heartbeats.", bounds=(5, 10_000))
     election_timeout_min_ms: int = _setting(
-        400,
-        "Minimum time without a heartbeat before an election. If you set neither this nor the maximum, it is 600.",
+        # The lower bound of the adaptive timeout. It must cover the first pauses, before a node has adapted.
+        600,
+        "Minimum time without a heartbeat before an election. If you set only the maximum, the default is 400.",
         bounds=(20, 60_000),
     )
     election_timeout_max_ms: int = _setting(
@@ -343,11 +357,6 @@ class Settings:
 
     def address_of(self, node_id: str) -> str:
         return join_address(*self.cluster[node_id])
-
-    @property
-    def redis_address(self) -> str:
-        """The `host:port` at which Redis clients reach this node, if its Redis port is enabled."""
-        return join_address(*self.redis_site.get(self.node_id, (self.cluster[self.node_id][0], self.redis_port)))
 
     @property
     def peers(self) -> tuple[str, ...]:

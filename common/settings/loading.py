@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from ..net.hosts import LOOPBACK, is_wildcard
 from .config import (
     AUDIT_NAME,
     AUDIT_SUFFIX,
@@ -17,13 +18,13 @@ from .config import (
     Settings,
 )
 from .parsers import SettingsError, join_address, read
-from .variable_names import check_names
+from .variable_names import COMPOSE_NAMES, check_names
 
 #: The settings in each tuple must be set together or not at all.
 _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
 
-#: The lower bound of the adaptive election timeout. It must cover the first pauses, before a node has adapted.
-ADAPTIVE_TIMEOUT_MS_MIN = 600
+#: The minimum election timeout if only the maximum is set. Such a maximum may lie below the usual minimum.
+FIXED_TIMEOUT_MS_MIN = 400
 
 _BY_FIELD = {setting.field: setting for setting in SETTINGS}
 
@@ -40,7 +41,7 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
     check_names(environ, SETTINGS)
     values: dict[str, Any] = {}
     for setting in SETTINGS:
-        text = environ.get(setting.variable, "").strip()
+        text = (environ.get(setting.variable) or environ.get(COMPOSE_NAMES.get(setting.variable, ""), "")).strip()
         if text:
             values[setting.field] = read(setting, text)
     for name, value in (overrides or {}).items():
@@ -49,8 +50,7 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
             values[name] = read(_BY_FIELD[name], value)
     if values.keys() & {"election_timeout_min_ms", "election_timeout_max_ms"}:
         values.setdefault("election_timeout_limit_ms", 0)
-    else:
-        values["election_timeout_min_ms"] = ADAPTIVE_TIMEOUT_MS_MIN
+        values.setdefault("election_timeout_min_ms", FIXED_TIMEOUT_MS_MIN)
     if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
         values.setdefault("request_timeout_limit_ms", 0)
     for name, fallback in CACHE_FALLBACKS.items():
@@ -85,6 +85,10 @@ def _complete(settings: Settings) -> Settings:
         client_port=settings.client_port or port,
         peer_port=settings.peer_port or port + settings.peer_port_offset,
         redis_port=settings.redis_port if "cache" in settings.groups else 0,
+        redis_site={
+            node_id: (LOOPBACK if is_wildcard(host) else host, port)
+            for node_id, (host, port) in settings.redis_site.items()
+        },
         peer_listen_host=settings.peer_listen_host or settings.listen_host,
         data_dir=data_dir,
         audit_file=settings.audit_file or default_audit_file,

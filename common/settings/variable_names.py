@@ -35,6 +35,10 @@ COMMAND_VARIABLES = frozenset(
     }
 )
 
+#: The compose files put an underscore before these settings. They may run the image of an older release, which would
+#: reject the plain names as unknown.
+COMPOSE_NAMES = {name: f"_{name}" for name in ("MUFAKAT_SITE_INTERNAL", "MUFAKAT_CLUSTER_ID_FILE")}
+
 #: Prefixes of the variables that set the host ports of a node's container. They are not node settings either.
 PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"
 REDIS_PORT_VARIABLE_PREFIX = "MUFAKAT_REDIS_PORT_"
@@ -59,7 +63,7 @@ def check_names(variables: Iterable[str], settings: Iterable[Setting]) -> None:
         SettingsError: a variable is misspelled. The message suggests the closest name.
     """
     known = {setting.variable for setting in settings}
-    for variable in sorted(variables):
+    for variable in sorted({*variables} - {*COMPOSE_NAMES.values()}):
         name = variable.upper().replace("-", "_")
         if variable in known or _is_for_commands(variable) or not _resembles_prefix(name[: len(VARIABLE_PREFIX)]):
             continue

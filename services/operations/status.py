@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.raft.core.types import Role
+from mufakat_server.services.base.api.advertising import redis_address_for
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
@@ -172,7 +173,7 @@ async def health(call: Call, body: NoQuery) -> Health:
     context = call.context
     groups = {group: _group_health(context, node.status()) for group, node in _nodes(context)}
     flat = next(iter(groups.values()), GroupHealth(id=context.node_id, node=context.node_id))
-    return Health(**msgspec.structs.asdict(flat), cluster=context.cluster.id or None, groups=groups)
+    return Health(**msgspec.structs.asdict(flat), cluster=context.reported_cluster_id, groups=groups)
 
 
 @operations.answers("node.livez", get("/livez"), right="public")
@@ -200,7 +201,7 @@ async def status(call: Call, body: NoQuery) -> Status:
     return Status(
         id=context.node_id,
         node=context.node_id,
-        cluster=context.cluster.id or None,
+        cluster=context.reported_cluster_id,
         pid=os.getpid(),
         data_dir=context.data_dir,
         version=VERSION,
@@ -213,7 +214,7 @@ async def status(call: Call, body: NoQuery) -> Status:
         authentication=context.tokens.are_required,
         disk=None if context.disk_space is None else msgspec.convert(asdict(context.disk_space), Disk),
         certificates=context.encryption.seconds_left(context.environment.wall_us() / 1_000_000),
-        redis=context.settings.redis_address if context.serves_redis else None,
+        redis=redis_address_for(context.settings, call.authority) if context.serves_redis else None,
         redis_problem=context.redis_problem,
         token_file_problem=context.token_file_problem or None,
         warnings=warnings(context),

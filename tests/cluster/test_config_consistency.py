@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from mufakat_server.services.cli.main import main
+from mufakat_server.services.tools.launcher.backends.compose_files import volume_prefix
 from mufakat_server.services.tools.launcher.home import Record, new_cluster
 from mufakat_server.services.tools.launcher.redis_ports import redis_port, redis_site
 from mufakat_server.services.tools.launcher.settings import SHARED
@@ -13,6 +14,7 @@ from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.cluster.tools import ROOT
 
 COMPOSE_FILES = {"separated": "docker-compose.yml", "combined": "docker-compose.combined.yml"}
+HOST = "${MUFAKAT_PUBLISH:-127.0.0.1}"
 
 compose_files = pytest.mark.parametrize(
     ("topology", "text"),
@@ -50,6 +52,7 @@ def test_compose_file_has_the_nodes_of_its_topology(topology, text):
         assert f"MUFAKAT_NODES: 127.0.0.1:{port}\n" in service
         published = f'"${{MUFAKAT_PUBLISH:-127.0.0.1}}:${{MUFAKAT_PORT_{node.id.upper()}:-{port}}}:{port}"'
         assert published in service
+        assert f"- {volume_prefix(topology.name)}cluster-id:/var/lib/mufakat-shared\n" in service
         cluster = ",".join(f"{other.id}={other.id}:{other.client_port}" for other in topology.companions(node))
         assert f"MUFAKAT_GROUPS: {','.join(node.groups)}\n  MUFAKAT_CLUSTER: {cluster}\n" in text
 
@@ -65,7 +68,7 @@ def test_compose_file_publishes_the_redis_ports(topology, text):
         published = f':${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}:6380"'
         assert (published in services[node.id]) == ("cache" in node.groups)
 
-    site = redis_site(cluster, lambda node, port: f"127.0.0.1:${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}")
+    site = redis_site(cluster, lambda node, port: f"{HOST}:${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}")
     assert quoted(text, "MUFAKAT_REDIS_SITE") == site
 
 
@@ -82,10 +85,11 @@ def test_compose_file_passes_on_every_cluster_setting(topology, text):
 @compose_files
 def test_compose_file_lists_the_addresses_of_each_group(topology, text):
     """A node gives the published ports to clients of another group, and relays the page's requests to all nodes."""
-    site = topology.site(lambda node: f"127.0.0.1:${{MUFAKAT_PORT_{node.id.upper()}:-{node.client_port}}}")
+    site = topology.site(lambda node: f"{HOST}:${{MUFAKAT_PORT_{node.id.upper()}:-{node.client_port}}}")
     nodes = ",".join(f"{node.id}={node.id}:{node.client_port}" for node in topology.nodes)
 
     assert quoted(text, "MUFAKAT_SITE") == site
+    assert quoted(text, "_MUFAKAT_SITE_INTERNAL") == topology.site(lambda node: f"{node.id}:{node.client_port}")
     assert topology.name != "separated" or quoted(text, "MUFAKAT_SITE_NODES") == nodes
 
 

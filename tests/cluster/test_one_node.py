@@ -13,8 +13,9 @@ from typing import Any
 from urllib.request import urlopen
 
 import pytest
+from redis import Redis
 
-from tests.cluster.tools import COMMAND, call, free_node_port, is_ready, wait_until
+from tests.cluster.tools import COMMAND, call, free_node_port, free_port, is_ready, reasons, wait_until
 
 resource = pytest.importorskip("resource")
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -193,3 +194,30 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
         assert 1 <= text.count("connections are rejected") < 10
         node.process.send_signal(signal.SIGTERM)
         assert node.process.wait(timeout=30) == 0
+
+
+def test_node_with_a_changed_id_names_the_id_of_its_data(tmp_path):
+    with Node(tmp_path) as node:
+        port = node.port
+    waits = {"leader_wait_ms": "0", "request_timeout_ms": "1000"}
+
+    renamed = Node(tmp_path, port=port, node_id="first", cluster=f"first=127.0.0.1:{port}", **waits)
+    try:
+        expected = "its data belongs to node1, but this node is first; correct MUFAKAT_NODE_ID"
+        wait_until(lambda: expected in renamed.log.read_text(), timeout_seconds=60)
+        wait_until(lambda: reasons(port) == dict.fromkeys(("lock", "queue", "cache"), expected))
+        doctor = subprocess.run([*COMMAND, "doctor", "--node", f"http://127.0.0.1:{port}"], capture_output=True)
+        assert expected in doctor.stdout.decode(), doctor.stdout
+    finally:
+        renamed.__exit__()
+
+
+def test_sentinel_names_the_container_to_a_client_inside_its_network(tmp_path):
+    """A connection to the loopback interface of a container comes from inside."""
+    port, redis_port = free_node_port(), free_port()
+    sites = {"site_internal": f"cache=127.0.0.1:{port}", "redis_site": "node1=192.0.2.5:7000"}
+
+    with Node(tmp_path, port=port, redis_port=str(redis_port), **sites), Redis(port=redis_port) as client:
+        master = client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mufakat")
+
+    assert master == [b"127.0.0.1", b"%d" % redis_port]

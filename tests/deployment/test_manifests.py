@@ -11,6 +11,7 @@ from docker.monitoring.grafana import files
 from docker.monitoring.server import FOLDER
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.loading import load_settings
+from mufakat_server.services.base.api.advertising import redis_address_for
 from tests.cluster.tools import ROOT
 from tests.deployment.manifests import (
     KUBERNETES,
@@ -129,7 +130,8 @@ def test_redis_clients_can_reach_the_nodes_that_host_the_cache(overlay):
         (node,) = pods["spec"]["template"]["spec"]["containers"]
         port = next(each["containerPort"] for each in node["ports"] if each["name"] == "redis")
         assert (port if "cache" in settings.groups else 0) == settings.redis_port
-        assert f"{name}-4.{pods['spec']['serviceName']}.apps.svc:{settings.redis_port}" == settings.redis_address
+        advertised = redis_address_for(settings, "")
+        assert f"{name}-4.{pods['spec']['serviceName']}.apps.svc:{settings.redis_port}" == advertised
         for service in (name, pods["spec"]["serviceName"]):
             ports = of_kind(manifests, "Service")[service]["spec"]["ports"]
             assert {"name": "redis", "port": 6380, "targetPort": "redis"} in ports

@@ -1,5 +1,6 @@
 """Tests the first start with Compose alone, and the compose file that the launcher generates for a busy port."""
 
+import re
 import socket
 import subprocess
 
@@ -44,6 +45,12 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
     try:
         assert "Pulling" not in compose("up --build --detach")
         wait_until(lambda: all(is_ready(node.client_port) for node in topology.nodes), timeout_seconds=90)
+        (id,) = {call(node.client_port, "/health")[1]["cluster"] for node in topology.nodes}
+        assert re.fullmatch("[0-9a-f]{16}", id)
+        compose("down")
+        compose("up --detach")
+        wait_until(lambda: all(is_ready(node.client_port) for node in topology.nodes), timeout_seconds=90)
+        assert call(topology.nodes[-1].client_port, "/health")[1]["cluster"] == id
         compose("kill node2")
         assert f"`docker compose {flags}start node2`" in compose("exec -T node1 mufakat doctor", exit_code=1)
     finally:

@@ -79,6 +79,11 @@ class Call(ABC):
         """The address of the client."""
 
     @property
+    def authority(self) -> str:
+        """The `host:port` that the client has used, as in a `Host` header. Empty if it is unknown."""
+        return ""
+
+    @property
     def accept(self) -> str:
         """The media types that the client prefers, as in an `Accept` header. Empty if it has no preference."""
         return ""

@@ -187,7 +187,7 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "unreachable": ErrorSpec(
         503, "This node cannot reach the requested node, so the request was not executed. Use another node.",
-        "This node cannot reach the node named in `/stream?node=`. Not executed.", 1,
+        "This node cannot reach the target of `/stream?node=` or `/relay/`. Not executed.", 1,
     ),
     "not_ready": ErrorSpec(
         503, "This node cannot serve all its groups yet. Use another node, or retry later.",

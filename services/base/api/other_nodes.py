@@ -4,21 +4,15 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.base.node.context import NodeContext
 
+from .advertising import site_for
 from .errors import refused
 from .operation import Operation
 
 if TYPE_CHECKING:
     from mufakat_server.raft.reporting.status import NodeStatus
-
-
-def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
-    """Maps each group to its client addresses, from MUFAKAT_SITE. Hosted groups default to MUFAKAT_CLUSTER."""
-    members = tuple(settings.address_of(node) for node in settings.cluster)
-    return {**dict.fromkeys(settings.groups, members), **settings.site}
 
 
 def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
@@ -44,11 +38,11 @@ def nodes_of(context: NodeContext) -> Mapping[str, str]:
     }
 
 
-def elsewhere(context: NodeContext, operation: Operation, beginning: str) -> ApiError:
+def elsewhere(context: NodeContext, operation: Operation, beginning: str, authority: str) -> ApiError:
     """Returns the 404 error for an operation of a group that this node does not host. Its message starts with
-    `beginning`, and names the addresses of that group if they are known."""
+    `beginning`, and names the addresses of that group if they are known. The client has used `authority`."""
     hosted = ", ".join(f"`{group}`" for group in context.settings.groups)
-    addresses = context.settings.site.get(operation.group, ())
+    addresses = site_for(context.settings, authority).get(operation.group, ())
     where = f"use {', '.join(addresses)}" if addresses else f"use a node of `{operation.group}`"
     facts = {"addresses": list(addresses)} if addresses else {}
     return refused(

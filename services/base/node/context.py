@@ -59,6 +59,8 @@ class NodeContext:
     #: Why the token file is unusable, otherwise empty.
     token_file_problem: str = ""
     cluster: ClusterId = field(default_factory=ClusterId)
+    #: The id in the file `cluster_id_file`, otherwise empty.
+    shared_cluster_id: str = ""
     #: The local (not replicated) state of each service, keyed by its class.
     parts: Parts = field(default_factory=Parts)
     #: For each client port, a function that returns its open connections.
@@ -88,6 +90,11 @@ class NodeContext:
     @property
     def data_dir(self) -> str:
         return os.path.abspath(self.settings.data_dir)
+
+    @property
+    def reported_cluster_id(self) -> str | None:
+        """The id by which clients tell this cluster from others."""
+        return self.cluster.id or self.shared_cluster_id or None
 
     @property
     def waiter_prefix(self) -> str:

@@ -9,7 +9,6 @@ cross-site GET requests that have no `Origin`, such as image loads.
 """
 
 import binascii
-import ipaddress
 from base64 import urlsafe_b64decode
 from collections.abc import Collection
 from urllib.parse import urlsplit
@@ -18,6 +17,7 @@ from aiohttp import hdrs, web
 from multidict import CIMultiDictProxy, istr
 
 from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.net.hosts import ip_address, is_loopback, split_authority
 from mufakat_server.common.net.http_fast_path import note_token
 from mufakat_server.common.net.middleware import WHOLE_SERVER_PATHS
 from mufakat_server.common.settings.config import Settings
@@ -29,11 +29,13 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, Operation, Right, default_role
 from mufakat_server.services.base.api.table import Table
 
+from .relaying import RELAY_PREFIX
+
 #: Maximum number of valid `Host` values to cache.
 _HOSTS_KEPT_MAX = 256
 
-#: Names of the local host, also as seen from a container. No attacker can register a name under `.internal`.
-_LOOPBACK_NAMES = frozenset({"localhost", "host.docker.internal", "host.containers.internal"})
+#: Names of the local host, as seen from a container. No attacker can register a name under `.internal`.
+_CONTAINER_HOST_NAMES = frozenset({"host.docker.internal", "host.containers.internal"})
 
 #: Safe values of `Sec-Fetch-Site`. None: not a browser. "none": the user opened the URL, for example by typing it.
 _OWN_SITES = frozenset({None, "same-origin", "none"})
@@ -69,12 +71,13 @@ class Guard:
         self._pages = frozenset(pages)
         self._self_checking = frozenset(self_checking)
         self._tokens = tokens
+        groups = (*settings.site.values(), *settings.site_internal.values())
         self._names = frozenset(
             name.lower()
             for name in (
                 *settings.cluster,
                 *(host for host, _ in (*settings.cluster.values(), *settings.site_nodes.values())),
-                *(parse_address(address)[0] for addresses in settings.site.values() for address in addresses),
+                *(parse_address(address)[0] for addresses in groups for address in addresses),
                 settings.listen_host,
                 *settings.allowed_hosts,
             )
@@ -117,8 +120,8 @@ class Guard:
             self._check_origin(origin, host)
 
     def _check_host(self, host: str) -> None:
-        name = _host_name(host)
-        if not self._is_ours(name) and _ip_address(name) is None:
+        name = split_authority(host)[0]
+        if not self._is_ours(name) and ip_address(name) is None:
             raise _foreign("Host", host)
         if len(self._good_hosts) < _HOSTS_KEPT_MAX:
             self._good_hosts.add(host)
@@ -129,20 +132,18 @@ class Guard:
         except ValueError:
             name = None
         # Unlike in `Host`, an IP literal is not safe here, because an attacker can serve pages from an IP address.
-        if name is None or not (self._is_ours(name) or (host is not None and name == _host_name(host))):
+        if name is None or not (self._is_ours(name) or (host is not None and name == split_authority(host)[0])):
             raise _foreign("Origin", origin)
 
     def _is_ours(self, name: str) -> bool:
-        if name in self._names or name in _LOOPBACK_NAMES or name.endswith(".localhost"):
-            return True
-        address = _ip_address(name)
-        return address is not None and address.is_loopback
+        return name in self._names or name in _CONTAINER_HOST_NAMES or is_loopback(name)
 
     def _operation_of(self, request: web.Request) -> Operation | None:
         resource, method = request.match_info.route.resource, request.method
         if resource is None:
             return None
-        return self._table.by_path.get((GET if method == hdrs.METH_HEAD else method, resource.canonical))
+        path = resource.canonical.removeprefix(RELAY_PREFIX)
+        return self._table.by_path.get((GET if method == hdrs.METH_HEAD else method, path))
 
 
 def _default_role(request: web.Request) -> Right:
@@ -190,20 +191,6 @@ def _secret_of(headers: CIMultiDictProxy[str]) -> str:
             except (binascii.Error, ValueError):
                 return ""
     return ""
-
-
-def _host_name(authority: str) -> str:
-    """Returns the host part of `name:port`, `1.2.3.4:port` or `[::1]:port`."""
-    if authority.startswith("["):
-        return authority[1:].partition("]")[0].lower()
-    return authority.partition(":")[0].lower().removesuffix(".")
-
-
-def _ip_address(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(name)
-    except ValueError:
-        return None
 
 
 def _foreign(header: str, value: str) -> ApiError:

@@ -16,8 +16,10 @@ from aiohttp import hdrs, web
 
 from mufakat_server.common.net.middleware import shown_path
 from mufakat_server.common.settings.config import Settings
+from mufakat_server.services.base.api.advertising import site_for
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.api.other_nodes import site_of
+
+from .client_addresses import authority_of
 
 FOLDER = Path(__file__).parents[1] / "web"
 PAGES: Mapping[str, Path] = {"/": FOLDER / "page" / "index.html", "/docs": FOLDER / "docs" / "index.html"}
@@ -45,7 +47,6 @@ HEADERS = {
 
 
 def routes(settings: Settings) -> Iterator[web.RouteDef]:
-    headers = {**HEADERS, "Content-Security-Policy": POLICY.format(others=_stream_origins(settings))}
     files = {
         str(path.relative_to(FOLDER).as_posix()): path
         for path in FOLDER.rglob("*")
@@ -53,26 +54,29 @@ def routes(settings: Settings) -> Iterator[web.RouteDef]:
     }
 
     async def page(request: web.Request) -> web.StreamResponse:
-        return _served(PAGES[request.path], headers)
+        authority = authority_of(request.headers, request.transport, settings)
+        return _served(PAGES[request.path], _stream_origins(settings, authority))
 
     async def file(request: web.Request) -> web.StreamResponse:
         path = files.get(request.match_info["name"])
         if path is None:
             raise refused("no_such_route", f"There is no file {shown_path(request)}.")
-        return _served(path, headers)
+        return _served(path, "")
 
     yield from (web.get(path, page) for path in PAGES)
     # The pattern also matches files in subfolders.
     yield web.get(FILES.replace("name", "name:.+"), file)
 
 
-def _stream_origins(settings: Settings) -> str:
+def _stream_origins(settings: Settings, authority: str) -> str:
     """Returns the WebSocket origins of all nodes, so that the policy lets a page fail over to another node. Omits
     IPv6 addresses, because a Content Security Policy cannot list them."""
-    addresses = {address for group in site_of(settings).values() for address in group if "[" not in address}
+    site = site_for(settings, authority)
+    addresses = {address for group in site.values() for address in group if "[" not in address}
     scheme = "wss" if settings.tls_cert else "ws"
     return "".join(f" {scheme}://{address}" for address in sorted(addresses))
 
 
-def _served(path: Path, headers: Mapping[str, str]) -> web.FileResponse:
-    return web.FileResponse(path, headers={**headers, hdrs.CONTENT_TYPE: CONTENT_TYPES[path.suffix]})
+def _served(path: Path, origins: str) -> web.FileResponse:
+    own = {"Content-Security-Policy": POLICY.format(others=origins), hdrs.CONTENT_TYPE: CONTENT_TYPES[path.suffix]}
+    return web.FileResponse(path, headers={**HEADERS, **own})

@@ -48,6 +48,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import Command
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
+from .client_addresses import authority_of, client_of
 from .events import LAST_EVENT_ID, stream_events
 from .failures import to_api_error
 from .guard import Guard, check_own_page, check_token, token_of
@@ -63,7 +64,7 @@ CONTEXT: web.AppKey[NodeContext] = web.AppKey("host", NodeContext)
 #: The key under which an aiohttp application stores its `FastPath`, so that the listener can find it.
 FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 
-_IDEMPOTENCY_KEY = istr("Idempotency-Key")
+IDEMPOTENCY_KEY = istr("Idempotency-Key")
 #: The time that the client waits for the response.
 TIMEOUT_HEADER = "Mufakat-Timeout-Ms"
 _STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
@@ -99,12 +100,18 @@ class HttpCall(Call):
 
     @property
     def given_key(self) -> str | None:
-        return self._headers.get(_IDEMPOTENCY_KEY)
+        return self._headers.get(IDEMPOTENCY_KEY)
 
     @property
     def asked_from(self) -> str | None:
+        if client := client_of(self._headers, self.context.settings.cluster_secret):
+            return client
         peer = self._connection.peername
         return str(peer[0]) if isinstance(peer, tuple) else peer
+
+    @property
+    def authority(self) -> str:
+        return authority_of(self._headers, self._connection.transport, self.context.settings)
 
     @property
     def accept(self) -> str:

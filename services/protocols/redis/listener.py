@@ -9,6 +9,7 @@ from collections import Counter
 from dataclasses import replace
 from itertools import count
 
+from mufakat_server.common.net.hosts import is_neighbour
 from mufakat_server.common.net.listener import CHECK_SECONDS, Limits, Progress, check_rate, counted_address
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
@@ -184,13 +185,15 @@ class RedisListener:
             self._statistics.rejected_connections += 1
             raise RedisError("ERR max number of clients reached")
         self._statistics.accepted_connections += 1
+        reached, has_network = transport.get_extra_info("sockname")[:2], bool(self.context.settings.site_internal)
         session = Session(
             RedisCall(self.context, address),
             next(self._ids),
             has_tokens=self.context.tokens.are_required,
             connection=connection,
-            reached=transport.get_extra_info("sockname")[:2],
+            reached=reached,
             monitors=self._monitors,
+            is_internal=has_network and is_neighbour(address, reached[0]),
         )
         # A client that connects during `hand_over` gets no reply, and is disconnected with the others.
         session.is_ending = self._is_leaving

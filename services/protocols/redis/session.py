@@ -100,6 +100,8 @@ class Session:
     #: The address at which the client has reached this node.
     reached: Address
     monitors: Monitors
+    #: True if the client is in the container network of the nodes (setting `site_internal`).
+    is_internal: bool = False
     #: RESP version: 2 or 3.
     protocol: int = 2
     database: int = 0

@@ -23,8 +23,10 @@ from mufakat_server.common.telemetry.metrics import RequestKind
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.services.base.api.access import check_role
+from mufakat_server.services.base.api.advertising import site_for
 from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.protocols.http.client_addresses import authority_of
 from mufakat_server.services.protocols.http.guard import Guard, token_of
 from mufakat_server.services.protocols.http.routes import deliver, write
 from mufakat_server.services.queue import GROUP
@@ -131,7 +133,7 @@ class SqsResource(web.DynamicResource):
         token = self._token_of(request, body)
         note_token(request.protocol, token)
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)
-        row = self._find(asked.operation)
+        row = self._find(asked.operation, request)
         counted.kind = _KINDS[asked.operation]
         if len(body) > request.client_max_size and asked.operation not in _SENDS:
             raise _too_large(asked.operation, request.client_max_size)
@@ -201,7 +203,7 @@ class SqsResource(web.DynamicResource):
         signed = Signed(request.method, request.raw_path, request.headers, body)
         return token_of(request.headers, tokens) or signer(signed, tokens, now_s)
 
-    def _find(self, operation: str) -> Row:
+    def _find(self, operation: str, request: web.Request) -> Row:
         settings = self._context.settings
         row = OPERATIONS.get(operation)
         if not operation:
@@ -209,7 +211,8 @@ class SqsResource(web.DynamicResource):
         if row is None:
             raise SqsError("InvalidAction", f"The action {operation[:SHOWN_MAX]} is not valid for this endpoint.")
         if GROUP not in settings.groups:
-            where = ", ".join(settings.site.get(GROUP, ())) or f"a node of the group `{GROUP}`"
+            authority = authority_of(request.headers, request.transport, settings)
+            where = ", ".join(site_for(settings, authority).get(GROUP, ())) or f"a node of the group `{GROUP}`"
             raise SqsError("InvalidAddress", f"This node does not host the queues; use {where}.")
         return row
 

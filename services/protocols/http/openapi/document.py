@@ -1,8 +1,9 @@
 """Builds and serves the OpenAPI document (`GET /openapi.json`), which is cached after the first request.
-All nodes of one version serve the same document, regardless of their groups and addresses.
+It describes all groups. The paths of a group that this node does not host name its relay as their server.
 """
 
 import asyncio
+from collections.abc import Collection
 from hashlib import blake2b
 from typing import Any
 
@@ -10,11 +11,13 @@ from aiohttp import ETag, hdrs, web
 
 from mufakat_server.common.json import encode
 from mufakat_server.common.net.json_bodies import JSON_CONTENT_TYPE
+from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.services.base.api.errors import REFUSALS, refusal_as
 from mufakat_server.services.base.api.operation import Text
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.version import VERSION
 
+from ..relaying import RELAY_PREFIX
 from .operations import TOKEN, http_operations, shared_responses, stream_operation
 from .schemas import Schemas
 
@@ -38,15 +41,18 @@ _TOKEN = {
     "scheme": "bearer",
     "description": "An access token, if authentication is on. `x-role` is the role that an operation requires.",
 }
+_RELAY = {"url": f".{RELAY_PREFIX}", "description": "This node relays the request to a node of the group."}
 
 
-def document(table: Table) -> dict[str, Any]:
+def document(table: Table, hosted: Collection[str] = GROUPS) -> dict[str, Any]:
     responses = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
     schemas = Schemas({each.body for each in table}, {*responses, *map(refusal_as, REFUSALS)})
     paths: dict[str, Any] = {}
     for each in table:
         for path, described in http_operations(each, schemas, table):
             paths.setdefault(path, {})[each.at.method.lower()] = described
+            if each.group and each.group not in hosted:
+                paths[path]["servers"] = [_RELAY]
     return {
         "openapi": "3.1.0",
         "info": {
@@ -68,7 +74,7 @@ def document(table: Table) -> dict[str, Any]:
     }
 
 
-def route(table: Table) -> web.RouteDef:
+def route(table: Table, hosted: Collection[str]) -> web.RouteDef:
     making = asyncio.Lock()
     made: list[tuple[bytes, str]] = []
 
@@ -76,7 +82,7 @@ def route(table: Table) -> web.RouteDef:
         async with making:
             if not made:
                 # Building takes about 100 ms. Use a thread, so that Raft heartbeats are not delayed.
-                made.append(await asyncio.to_thread(_encoded, table))
+                made.append(await asyncio.to_thread(_encoded, table, hosted))
         body, tag = made[0]
         headers = {hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-cache", hdrs.ETAG: f'"{tag}"'}
         if ETag(tag) in (request.if_none_match or ()):
@@ -86,7 +92,7 @@ def route(table: Table) -> web.RouteDef:
     return web.get(PATH, handle)
 
 
-def _encoded(table: Table) -> tuple[bytes, str]:
+def _encoded(table: Table, hosted: Collection[str]) -> tuple[bytes, str]:
     """Returns the document as JSON, and its ETag."""
-    body = encode(document(table))
+    body = encode(document(table, hosted))
     return body, blake2b(body, digest_size=16).hexdigest()

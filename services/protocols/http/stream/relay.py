@@ -1,8 +1,7 @@
 """Relays a client's WebSocket stream to another node, as in `GET /stream?node=queue1`.
 
 A client such as the web page can therefore reach all nodes through one port. Frames, pings and the end of the
-stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token. The
-relay passes the client's address to the target node for its logs, signed with the cluster secret.
+stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token.
 
 Suppose that queue4 was added to a running Raft group, so only that group's nodes know its address. Other nodes reach
 it through one of them: `GET /stream?node=queue4&via=queue1`. `via` is not passed on, so there are at most two relays.
@@ -14,7 +13,6 @@ The relay accepts the client's WebSocket before it connects to the target, and r
 """
 
 import asyncio
-import hmac
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
@@ -26,20 +24,14 @@ from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.byte_budget import ByteBudget
 from mufakat_server.common.net.keepalive import break_on_silence
-from mufakat_server.common.net.tls import Tls
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import LARGE_REQUESTS_BYTES_MAX
 
+from ..relaying import CONNECT_SECONDS_MAX, Relaying
 from .frames import SOCKET_ID, encode_error
 from .intake import Intake
 from .stream import CLOSE_SECONDS_MAX, SILENCE_MS
-
-#: Timeout for connecting to the target node.
-CONNECT_SECONDS_MAX = 2.0
-
-#: Header with the client's address and its signature.
-CLIENT_HEADER = "Mufakat-Asked-From"
 
 #: The error reason for each HTTP status with which the target node may reject the handshake.
 _REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
@@ -65,19 +57,13 @@ class Hop:
 
 
 class Relays:
-    """Manages the streams that one node relays, up to `count_max` at a time."""
+    """Manages the streams that one node relays."""
 
-    def __init__(self, count_max: int, settings: Settings, tls: Tls | None) -> None:
-        """`tls` is the TLS configuration of the client ports."""
+    def __init__(self, relaying: Relaying, settings: Settings) -> None:
+        self._relaying = relaying
         self._settings = settings
         #: Relays have their own budget. Otherwise two nodes that relay to each other could wait for each other.
         self._large_frames = ByteBudget(LARGE_REQUESTS_BYTES_MAX)
-        self._tls = tls
-        #: The URL schemes to try, in order.
-        self._schemes = ("ws",) if tls is None else ("wss", "ws") if settings.tls_optional else ("wss",)
-        self._count_max = count_max
-        self._secret = settings.cluster_secret
-        self._count = 0
         self._leaving = asyncio.Event()
 
     async def serve(self, request: web.Request, socket: web.WebSocketResponse, hop: Hop) -> None:
@@ -86,11 +72,7 @@ class Relays:
         Raises:
             ApiError: 429 if this node relays too many streams.
         """
-        if self._count >= self._count_max:
-            detail = f"This node already relays {self._count} streams; connect to `{hop.node_id}` directly."
-            raise refused("overloaded", detail)
-        self._count += 1
-        try:
+        with self._relaying.counted(hop.node_id):
             await socket.prepare(request)
             break_on_silence(socket.get_extra_info("socket"), SILENCE_MS)
             async with aiohttp.ClientSession() as session:
@@ -103,15 +85,13 @@ class Relays:
                 break_on_silence(other.get_extra_info("socket"), SILENCE_MS)
                 with closing(Intake(request, self._settings, self._large_frames)) as intake:
                     await self._join(socket, other, intake)
-        finally:
-            self._count -= 1
 
     async def _connect(
         self, session: aiohttp.ClientSession, request: web.Request, hop: Hop
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         """Opens the stream of the target node. Raises `ApiError` if the node is unreachable or rejects the client."""
         failure: Exception | None = None
-        for scheme in self._schemes:
+        for scheme in self._relaying.schemes:
             try:
                 async with asyncio.timeout(CONNECT_SECONDS_MAX):
                     return await self._open(session, request, f"{scheme}://{hop.address}{hop.path}")
@@ -132,22 +112,16 @@ class Relays:
         self, session: aiohttp.ClientSession, request: web.Request, url: str
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
-        client = verified(request, self._secret) or request.remote or ""
-        headers = {CLIENT_HEADER: signed(client, self._secret)}
-        # The target node shows this text in its list of connections.
-        headers[hdrs.USER_AGENT] = f"relayed for {client}"
-        if hdrs.AUTHORIZATION in request.headers:
-            headers[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
         return await session.ws_connect(
             url,
             protocols=[each.strip() for each in offered.split(",") if each.strip()],
-            headers=headers,
+            headers=self._relaying.headers(request),
             timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_SECONDS_MAX),
             autoping=False,
             decode_text=False,
             # No size limit, because responses can be large. Only the bytes that actually arrive are buffered.
             max_msg_size=0,
-            ssl=True if self._tls is None else self._tls.client,
+            ssl=self._relaying.trust,
         )
 
     async def _join(self, socket: Any, other: Any, intake: Intake) -> None:
@@ -188,15 +162,3 @@ async def _forward(source: Any, target: Any) -> None:
     while (message := await source.receive()).type in _FORWARDED:
         await target.send_frame(message.data, message.type)
         del message
-
-
-def signed(address: str, secret: str) -> str:
-    """Returns the header value with the client's address and its HMAC."""
-    return f"{address} {hmac.digest(secret.encode(), address.encode(), 'sha256').hex()}"
-
-
-def verified(request: web.Request, secret: str) -> str | None:
-    """Returns the client address that a relaying node sent, or None if the signature is missing or invalid."""
-    header = request.headers.get(CLIENT_HEADER, "")
-    address = header.partition(" ")[0]
-    return address if secret and hmac.compare_digest(header.encode(), signed(address, secret).encode()) else None

@@ -15,19 +15,22 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.net.http_fast_path import usage_of
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.services.base.api.access import check_role
+from mufakat_server.services.base.api.advertising import site_for
 from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import Kind, Operation
-from mufakat_server.services.base.api.other_nodes import elsewhere, nodes_of, site_of
+from mufakat_server.services.base.api.other_nodes import elsewhere, nodes_of
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.cache.request_limits import body_bytes_of
 
+from ..client_addresses import client_of
 from ..guard import token_of
+from ..relaying import Relaying
 from .intake import ENVELOPE_BYTES_MAX
 from .outbox import UNREAD_BYTES_MAX
-from .relay import Hop, Relays, verified
+from .relay import Hop, Relays
 from .stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
 
 PATH = "/stream"
@@ -66,17 +69,19 @@ class Greeting(Struct):
     #: The token may use only names (of locks, queues, keys) with these prefixes. None if it may use all names.
     prefixes: tuple[str, ...] | None
     limits: StreamLimits
+    #: The cluster id, as in `/health`.
+    cluster: str | None
 
 
 class Streams:
-    def __init__(self, context: NodeContext, table: Table, relays_max: int) -> None:
+    def __init__(self, context: NodeContext, table: Table, relaying: Relaying) -> None:
         self._context = context
         self._table = table
         self._hosted = {each.name: each for each in table.served_by(context.settings.groups)}
         #: The open streams. A dict is used as an ordered set, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
-        self._relays = Relays(relays_max, settings, context.encryption.clients)
+        self._relays = Relays(relaying, settings)
         self._limits = StreamLimits(
             requests=REQUESTS_MAX,
             frame_bytes=settings.body_bytes_max + ENVELOPE_BYTES_MAX,
@@ -104,22 +109,22 @@ class Streams:
         # Read the token before the first await. If it were revoked meanwhile, None would give the stream all rights.
         token = token_of(request.headers, self._context.tokens)
         await socket.prepare(request)
-        asked_from = verified(request, self._context.settings.cluster_secret) or request.remote
+        asked_from = client_of(request.headers, self._context.settings.cluster_secret) or request.remote
         stream = Stream(self._context, request, socket, token, self._find, asked_from)
         self._streams[stream] = None
         try:
-            await stream.run(self._greeting(token))
+            await stream.run(self._greeting(token, stream.authority))
         finally:
             del self._streams[stream]
         return socket
 
-    def _greeting(self, token: Token | None) -> Greeting:
+    def _greeting(self, token: Token | None, authority: str) -> Greeting:
         settings = self._context.settings
         nodes = tuple(nodes_of(self._context))
         role = None if token is None else token.role
         prefixes = token.prefixes if token is not None and token.is_limited else None
-        site = site_of(settings)
-        return Greeting(settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits)
+        site, id = site_for(settings, authority), self._context.reported_cluster_id
+        return Greeting(settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id)
 
     def _socket(self, request: web.Request) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""
@@ -152,7 +157,7 @@ class Streams:
         not use it, or if it returns a file."""
         operation = self._hosted.get(name)
         if operation is None:
-            raise self._not_hosted(name)
+            raise self._not_hosted(name, stream.authority)
         if stream.token is not None:
             try:
                 check_role(stream.token, operation.right)
@@ -165,11 +170,11 @@ class Streams:
             raise bad_request(f"`{name}` returns a file; request it over HTTP: `{where}`.")
         return operation
 
-    def _not_hosted(self, name: str) -> ApiError:
+    def _not_hosted(self, name: str, authority: str) -> ApiError:
         """Returns the error for an operation that is unknown or belongs to a group that this node does not host."""
         names = self._table.by_name
         if name in names:
-            return elsewhere(self._context, names[name], f"`{name}` is an operation")
+            return elsewhere(self._context, names[name], f"`{name}` is an operation", authority)
         family = name.partition(".")[0]
         known = [each for each in names if each.startswith(f"{family}.")] or ["lock.acquire", "queue.enq"]
         return refused("no_such_route", f"There is no operation `{name[:60]}`; try {', '.join(known)}.")

@@ -42,6 +42,7 @@ from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.envelope import Command
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
+from ..client_addresses import authority_of
 from ..failures import to_api_error
 from ..large_requests import decode_large
 from ..large_responses import LargeResponse
@@ -126,6 +127,10 @@ class StreamCall(Call):
         return self._stream.asked_from
 
     @property
+    def authority(self) -> str:
+        return self._stream.authority
+
+    @property
     def accept(self) -> str:
         return "application/json"
 
@@ -194,6 +199,7 @@ class Stream:
         self.context = context
         self.token = token
         self.asked_from = asked_from
+        self.authority = authority_of(request.headers, request.transport, context.settings)
         self._request = request
         self._usage = usage_of(request.protocol)
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")

@@ -14,19 +14,23 @@ Some libraries reconnect and repeat their running commands if two Sentinels repo
 The other nodes are listed as replicas, but they report the role `master`. Predis reads from any listed replica and
 rejects that role, so it needs `mufakat-no-replicas`.
 
-Without the setting `redis_site` (node id -> Redis address), a node always reports itself as the master.
+Without the setting `redis_site` (node id -> Redis address), a node always reports itself as the master. A client
+in the nodes' container network cannot use the published ports in that setting, so it gets the nodes' own addresses.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha1
 
-from mufakat_server.common.settings.parsers import Address
+from mufakat_server.common.settings.parsers import Address, parse_address
 from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.services.base.api.other_nodes import nodes_of
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
 
 from ..pubsub.channels import DOWN, SWITCHED, UP, Channels
+from ..session import Session
 from .availability import UNKNOWN, Availability
 
 AGREED_NAME, NO_REPLICAS_NAME = "mufakat-agreed", "mufakat-no-replicas"
@@ -50,6 +54,7 @@ class Sentinel:
     """Chooses the masters and announces changes. Calls `on_declining` when this node starts to decline clients."""
 
     def __init__(self, context: NodeContext, channels: Channels, on_declining: Callable[[], None]) -> None:
+        self._context = context
         self._on_declining = on_declining
         self.node_id = context.node_id
         self._channels = channels
@@ -87,10 +92,10 @@ class Sentinel:
         if self._is_declining and not was_declining:
             self._on_declining()
 
-    def master(self, name: str, reached: Address) -> NodeAddress | None:
-        """Returns the available node for the master name, if any. `reached` is the address that the client used."""
+    def master(self, name: str, client: Session) -> NodeAddress | None:
+        """Returns the available node for the master name, if any."""
         node = self._choose(name, self._serving)
-        return None if node is None else self._address(node, reached)
+        return None if node is None else self._address(node, client)
 
     def declines(self, name: str) -> bool:
         """Returns True if the client must ask another Sentinel, because this node is the master of `AGREED_NAME`."""
@@ -104,22 +109,22 @@ class Sentinel:
         avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
         return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
 
-    def master_row(self, name: str, reached: Address) -> Row:
-        master = self.master(name, reached)
+    def master_row(self, name: str, client: Session) -> Row:
+        master = self.master(name, client)
         others = len(self._others(self.node_id))
         return {
             b"name": name.encode(),
-            **self._row(master or self._address(self.node_id, reached), "master", is_down=master is None),
+            **self._row(master or self._address(self.node_id, client), "master", is_down=master is None),
             b"num-slaves": b"%d" % (0 if name == NO_REPLICAS_NAME else others),
             b"num-other-sentinels": b"%d" % others,
             b"quorum": b"1",
         }
 
-    def replica_rows(self, name: str, reached: Address) -> list[Row]:
+    def replica_rows(self, name: str, client: Session) -> list[Row]:
         """Returns a row for each node except the master of `name`. These nodes can serve all commands, too."""
         if name == NO_REPLICAS_NAME:
             return []
-        master = self.master(name, reached) or self._address(self.node_id, reached)
+        master = self.master(name, client) or self._address(self.node_id, client)
         return [
             {
                 b"name": f"{address.host}:{address.port}".encode(),
@@ -129,14 +134,14 @@ class Sentinel:
                 b"master-port": b"%d" % master.port,
                 b"slave-priority": b"100",
             }
-            for address in (self._address(node, reached) for node in self._others(master.node))
+            for address in (self._address(node, client) for node in self._others(master.node))
         ]
 
-    def sentinel_rows(self, name: str, reached: Address) -> list[Row]:
+    def sentinel_rows(self, name: str, client: Session) -> list[Row]:
         """Returns a row for each other node. For `AGREED_NAME` the master is left out: the Java client Redisson asks
         the listed Sentinels at random, and would hang if it asked a frozen master."""
         master = self._choose(name, self._serving) if name == AGREED_NAME else None
-        addresses = [self._address(node, reached) for node in self._others(self.node_id) if node != master]
+        addresses = [self._address(node, client) for node in self._others(self.node_id) if node != master]
         return [
             {
                 b"name": run_id(address.node),
@@ -148,8 +153,15 @@ class Sentinel:
     def _others(self, node: str) -> list[str]:
         return sorted({self.node_id, *self._site} - {node})
 
-    def _address(self, node: str, reached: Address) -> NodeAddress:
-        return NodeAddress(node, *self._site.get(node, reached))
+    def _address(self, node: str, client: Session) -> NodeAddress:
+        known = node in self._site
+        return NodeAddress(node, *(self._listed(node, client.is_internal) if known else client.reached))
+
+    def _listed(self, node: str, is_internal: bool) -> Address:
+        """Returns the address of a node in `redis_site`, for clients inside or outside the nodes' network."""
+        if is_internal and (member := nodes_of(self._context).get(node)):
+            return parse_address(member)[0], self._context.settings.redis_port
+        return self._site[node]
 
     def _row(self, address: NodeAddress, kind: str, *, is_down: bool) -> Row:
         return {
@@ -165,18 +177,21 @@ class Sentinel:
         if master is None or master not in self._site:
             return
         previous, self._named[name] = self._named.get(name, master), master
-        master_text = "{} {}".format(*self._site[master])
         # Include the previous master. If it failed while no other node was available, that was never announced.
         down = {previous, *(node for node in before if node in self._site)} - self._serving.keys()
         up = {node for node in self._serving if node in self._site and node not in before}
         # If `name` is a node id, such as n1, clients may still be connected to any node that was the master while n1
         # was down. So announce a switch away from every failed node.
         replaced = down if name in self._site else {previous} - {master}
-        for node in sorted(replaced):
-            self._channels.announce(SWITCHED, "{} {} {} {}".format(name, *self._site[node], master_text).encode())
-        for node in sorted(down | (up - {master})):
-            about = "slave {0}:{1} {0} {1} @ {2} {3}".format(*self._site[node], name, master_text)
-            self._channels.announce(DOWN if node in down else UP, about.encode())
+        for is_internal in (False, True) if self._context.settings.site_internal else (False,):
+            announce = partial(self._channels.announce, is_internal=is_internal)
+            address = partial(self._listed, is_internal=is_internal)
+            master_text = "{} {}".format(*address(master))
+            for node in sorted(replaced):
+                announce(SWITCHED, "{} {} {} {}".format(name, *address(node), master_text).encode())
+            for node in sorted(down | (up - {master})):
+                about = "slave {0}:{1} {0} {1} @ {2} {3}".format(*address(node), name, master_text)
+                announce(DOWN if node in down else UP, about.encode())
 
 
 def run_id(node: str) -> bytes:

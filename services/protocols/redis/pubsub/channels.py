@@ -191,10 +191,11 @@ class Channels:
                 return
         self.leave(session)
 
-    def announce(self, channel: bytes, text: bytes) -> None:
-        """Sends a Sentinel message at once, because the node may be about to close its connections."""
+    def announce(self, channel: bytes, text: bytes, *, is_internal: bool) -> None:
+        """Sends a Sentinel message to the clients inside or outside the nodes' network. Sends it at once, because the
+        node may be about to close its connections."""
         for _, session, encoded in self._deliveries.find((SENTINEL_EVENT, channel, text)):
-            if session is not None:
+            if session is not None and session.is_internal == is_internal:
                 self._deliveries.send(session, [encoded])
 
     async def wait_counted(self, commands: Iterable[list[bytes]]) -> None:

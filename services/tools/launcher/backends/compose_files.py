@@ -36,7 +36,8 @@ SERVICE = """
     ports:
       - "${{MUFAKAT_PUBLISH:-127.0.0.1}}:${{{published}}}:{port}"
 {redis}    volumes:
-      - {volume}:/var/lib/mufakat
+      - {prefix}{node.id}:/var/lib/mufakat
+      - {prefix}cluster-id:/var/lib/mufakat-shared
       - "${{MUFAKAT_CERTS:-certs}}:/certs:ro"
       - "${{MUFAKAT_TOKEN_MOUNT:-certs}}:/tokens:ro"
 """
@@ -102,7 +103,7 @@ def _services(topology: Topology, added: list[Node], port_offset: int) -> str:
             port=node.client_port - port_offset,
             published=port_variable(node),
             redis=_redis_port_line(node) if "cache" in node.groups else "",
-            volume=prefix + node.id,
+            prefix=prefix,
         )
         for node in added
     ]

@@ -66,9 +66,9 @@ PROGRESS_TEXTS = {
 #: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
 MONITORING = "monitoring"
 
-#: `mufakat down --wipe` keeps these volumes, because they do not hold the data of this cluster's nodes.
+#: These volumes do not hold the data of this cluster's nodes.
 #: `data` belongs to the multi-host deployment (docker-compose.host.yml).
-OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
+OTHER_VOLUMES = frozenset({"certs", "prometheus", "data", "cluster-id", "combined-cluster-id"})
 
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"

@@ -2,8 +2,6 @@
 
 from typing import Any
 
-from mufakat_server.common.settings.parsers import Address
-
 from ...failover.sentinel import Sentinel, run_id
 from ...resp.replies import RedisError, Unavailable
 from ...session import Session
@@ -16,19 +14,19 @@ REPLICA_SUFFIX = b"mufakat-replica"
 
 @connection("sentinel", -2, is_allowed_in_multi=False)
 async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
-    sentinel, reached = session.call.context.parts[Sentinel], session.reached
+    sentinel = session.call.context.parts[Sentinel]
     await sentinel.availability.is_complete.wait()
     sentinel.look()
-    reply = _sentinel_reply(sentinel, reached, arguments)
+    reply = _sentinel_reply(sentinel, session, arguments)
     # A client that finds no master sends no other command. So only this command can show its failure.
-    return Unavailable([reply]) if sentinel.master("", reached) is None else reply
+    return Unavailable([reply]) if sentinel.master("", session) is None else reply
 
 
-def _sentinel_reply(sentinel: Sentinel, reached: Address, arguments: Arguments) -> Any:
+def _sentinel_reply(sentinel: Sentinel, session: Session, arguments: Arguments) -> Any:
     subcommand = arguments[1].upper()
     if len(arguments) == 2:
         if subcommand == b"MASTERS":
-            return [sentinel.master_row(name, reached) for name in sentinel.names if not sentinel.declines(name)]
+            return [sentinel.master_row(name, session) for name in sentinel.names if not sentinel.declines(name)]
         if subcommand == b"MYID":
             return run_id(sentinel.node_id)
     elif len(arguments) == 3:
@@ -36,16 +34,16 @@ def _sentinel_reply(sentinel: Sentinel, reached: Address, arguments: Arguments) 
         if subcommand in (b"GET-MASTER-ADDR-BY-NAME", b"MASTER") and sentinel.declines(name):
             raise RedisError(f"ERR this node is the master of {name}; use another node as the Sentinel")
         if subcommand == b"GET-MASTER-ADDR-BY-NAME":
-            master = sentinel.master(name, reached)
+            master = sentinel.master(name, session)
             return None if master is None else [master.host.encode(), b"%d" % master.port]
         if subcommand == b"MASTER":
-            return sentinel.master_row(name, reached)
+            return sentinel.master_row(name, session)
         if subcommand in (b"REPLICAS", b"SLAVES"):
-            return sentinel.replica_rows(name, reached)
+            return sentinel.replica_rows(name, session)
         if subcommand == b"SENTINELS":
-            return sentinel.sentinel_rows(name, reached)
+            return sentinel.sentinel_rows(name, session)
         if subcommand == b"CKQUORUM":
-            if sentinel.master(name, reached) is None:
+            if sentinel.master(name, session) is None:
                 raise RedisError("NOQUORUM no node is known to be available")
             return "OK a node is available. Quorum and failover authorization can be reached"
     raise RedisError(
@@ -60,7 +58,7 @@ def role(session: Session, arguments: Arguments) -> Any:
     offset = session.call.node().status().applied_index
     if is_master_for(session):
         return [b"master", offset, []]
-    master = sentinel.master("", session.reached)
+    master = sentinel.master("", session)
     if master is None:
         return [b"slave", b"", 0, b"connect", offset]
     return [b"slave", master.host.encode(), master.port, b"connected", offset]

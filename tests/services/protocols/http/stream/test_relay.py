@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from aiohttp import WSMsgType, WSServerHandshakeError
 
+from mufakat_server.services.protocols.http.client_addresses import CLIENT_HEADER, signed
 from mufakat_server.services.protocols.http.guard import TOKEN_SUBPROTOCOL
 from mufakat_server.services.protocols.http.stream import relay
-from mufakat_server.services.protocols.http.stream.relay import CLIENT_HEADER, signed
 from mufakat_server.services.protocols.http.stream.route import SUBPROTOCOL
 from mufakat_server.services.server.web_app import STREAMS
 from tests.helpers import eventually
@@ -133,7 +133,7 @@ async def test_the_target_node_checks_the_token():
 
 async def test_the_number_of_relayed_streams_is_limited(far, near):
     """Each relayed stream uses two file descriptors, and a node must not run out of them."""
-    near.client.server.app[STREAMS]._relays._count_max = 1
+    near.client.server.app[STREAMS]._relays._relaying._count_max = 1
     socket, _ = await greeting_of(near, "/stream?node=far")
 
     with pytest.raises(WSServerHandshakeError, match=r"^429"):

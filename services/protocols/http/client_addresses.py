@@ -1,0 +1,41 @@
+"""Finds a client's own address and the address that it has used, also if another node has relayed its request."""
+
+import hmac
+from asyncio import BaseTransport
+from collections.abc import Mapping
+
+from aiohttp import hdrs
+from multidict import istr
+
+from mufakat_server.common.net.hosts import is_loopback, is_neighbour, split_authority
+from mufakat_server.common.settings.config import Settings
+
+#: A relay's header with the client's address and its signature. The audit log shows it, so it must be genuine.
+CLIENT_HEADER = istr("Mufakat-Asked-From")
+#: A relay's header with the result of its `authority_of`.
+AUTHORITY_HEADER = istr("Mufakat-Asked-At")
+
+
+def signed(address: str, secret: str) -> str:
+    """Returns the header value with the client's address and its HMAC."""
+    return f"{address} {hmac.digest(secret.encode(), address.encode(), 'sha256').hex()}"
+
+
+def client_of(headers: Mapping[str, str], secret: str) -> str | None:
+    """Returns the client address that a relaying node sent, or None if the signature is missing or invalid."""
+    header = headers.get(CLIENT_HEADER)
+    if not (header and secret and header.isascii()):
+        return None
+    address = header.partition(" ")[0]
+    return address if hmac.compare_digest(header, signed(address, secret)) else None
+
+
+def authority_of(headers: Mapping[str, str], transport: BaseTransport | None, settings: Settings) -> str:
+    """Returns the `host:port` that the client has used (`services.base.api.advertising`), or "" if it is unknown."""
+    authority = headers.get(AUTHORITY_HEADER, headers.get(hdrs.HOST, ""))
+    if settings.site_internal and transport is not None and AUTHORITY_HEADER not in headers:
+        own, peer = (transport.get_extra_info(name)[0] for name in ("sockname", "peername"))
+        if is_loopback(own) or split_authority(authority)[0] == own:
+            # The client has used an IP address of this container, which leads to no other node.
+            return settings.address_of(settings.node_id) if is_neighbour(peer, own) else ""
+    return authority if authority.isascii() and authority.isprintable() else ""

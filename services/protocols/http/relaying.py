@@ -1,0 +1,62 @@
+"""The parts that both relays share. A node relays streams (`stream.relay`) and HTTP requests (`request_relay`)."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from ssl import SSLContext
+
+from aiohttp import hdrs, web
+
+from mufakat_server.common.net.tls import Tls
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.services.base.api.errors import refused
+
+from .client_addresses import AUTHORITY_HEADER, CLIENT_HEADER, authority_of, client_of, signed
+
+#: A node relays a request for a group that it does not host if the path begins with this prefix.
+RELAY_PREFIX = "/relay"
+
+#: Timeout for connecting to the target node.
+CONNECT_SECONDS_MAX = 2.0
+
+
+class Relaying:
+    """Limits a node's relays to `count_max` at a time. `tls` is the TLS configuration of the client ports."""
+
+    def __init__(self, count_max: int, settings: Settings, tls: Tls | None) -> None:
+        self._count_max = count_max
+        self._count = 0
+        self._settings = settings
+        self._tls = tls
+        #: The URL schemes to try, in order.
+        self.schemes = ("http",) if tls is None else ("https", "http") if settings.tls_optional else ("https",)
+
+    @property
+    def trust(self) -> SSLContext | bool:
+        """The value of aiohttp's argument `ssl`."""
+        return True if self._tls is None else self._tls.client
+
+    @contextmanager
+    def counted(self, target: str) -> Iterator[None]:
+        """Counts one relay to `target`, a node or a group. Raises `ApiError` (429) if there are too many."""
+        if self._count >= self._count_max:
+            detail = f"This node already relays {self._count} connections; connect to `{target}` directly."
+            raise refused("overloaded", detail)
+        self._count += 1
+        try:
+            yield
+        finally:
+            self._count -= 1
+
+    def headers(self, request: web.Request) -> dict[str, str]:
+        """Returns the headers that describe the client. The target node checks the client's token again."""
+        secret = self._settings.cluster_secret
+        client = client_of(request.headers, secret) or request.remote or ""
+        headers: dict[str, str] = {
+            CLIENT_HEADER: signed(client, secret),
+            AUTHORITY_HEADER: authority_of(request.headers, request.transport, self._settings),
+            # The target node shows this text in its list of connections.
+            hdrs.USER_AGENT: f"relayed for {client}",
+        }
+        if hdrs.AUTHORIZATION in request.headers:
+            headers[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
+        return headers

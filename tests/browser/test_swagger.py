@@ -1,0 +1,51 @@
+"""Tests "Try it out" on `/docs` of a lock node, for the operations of all groups."""
+
+import json
+
+import pytest
+from playwright.sync_api import expect
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+#: Calls each operation at the server that the document names. The bodies are invalid, so nothing changes. Reads only
+#: the head of a response, because a watch never ends.
+TRY_ALL = """async () => {
+  const spec = await (await fetch("openapi.json")).json(), found = {};
+  for (const [path, item] of Object.entries(spec.paths)) {
+    for (const method of ["get", "post"].filter((each) => item[each]?.["x-group"])) {
+      const server = new URL((item.servers ?? spec.servers)[0].url, location).href.replace(/\\/$/, "");
+      const post = { method, body: '{"no such field": 1}', headers: { "Content-Type": "application/json" } };
+      const response = await fetch(server + path, method === "post" ? post : {});
+      await response.body.cancel();
+      found[`${method} ${path}`] = response.status;
+    }
+  }
+  return found;
+}"""
+
+
+def execute(page, path, body=None):
+    """Tries an operation, and returns the locator of its result."""
+    operation = page.locator(".opblock", has=page.locator(f'[data-path="{path}"]'))
+    operation.locator(".opblock-summary-control").click()
+    operation.get_by_role("button", name="Try it out").click()
+    if body is not None:
+        operation.get_by_role("textbox").last.fill(json.dumps(body))
+    operation.get_by_role("button", name="Execute").click()
+    return operation.locator(".live-responses-table")
+
+
+def test_operations_of_other_groups_can_be_tried(page):
+    page.goto("/docs")
+
+    expect(execute(page, "/cache/get", {"key": "user:1"})).to_contain_text('"hit": true')
+    expect(execute(page, "/queue/list")).to_contain_text('"queue": "jobs"')
+
+
+def test_every_path_of_the_document_reaches_its_operation(page):
+    page.goto("/docs")
+
+    statuses = page.evaluate(TRY_ALL)
+
+    assert {"post /lock/acquire", "post /queue/push", "get /cache/watch"} < statuses.keys()
+    assert {name: status for name, status in statuses.items() if status not in (200, 400)} == {}
