@@ -12,8 +12,8 @@ from typing import Any
 from .core.types import Entry, EntryKind, Index, SnapshotMeta, Term
 from .state_machine import ApplyContext, StateMachine
 
-#: If applying an entry takes longer than this, `on_slow` is called. Applying blocks the event loop, and a leader
-#: steps down if it is blocked for 0.2 s (half of the default election timeout).
+#: If applying an entry takes longer than this, `on_slow` is called. Applying blocks the event loop, so a leader
+#: sends no heartbeats meanwhile. Its followers elect another leader if that lasts for an election timeout.
 SLOW_SECONDS = 0.05
 
 #: The index, term and result of an applied entry. An entry without a command has the result None.

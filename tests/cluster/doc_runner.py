@@ -105,12 +105,12 @@ class DocRunner:
         for commands, shown in blocks_of(page)[begin:end]:
             told: list[Any] = []
             for command in commands:
-                text = self.type(self._filled(command))
+                text = self.type(self.filled(command))
                 if shown:
                     told += answers_in(text)
                     self._known.update({field.upper(): str(value) for each in told for field, value in each.items()})
                 if node := re.search(r"^(\w+) stays down", text, re.MULTILINE):
-                    self._known["NODE"] = node[1]
+                    self._known["NAME"] = node[1]
             alike = len(shown) == len(told) and all(map(is_like, shown, told))
             assert alike, "\n".join([f"{page} says otherwise:", *commands, *map(json.dumps, told)])
 
@@ -132,7 +132,7 @@ class DocRunner:
         finally:
             timer.cancel()
 
-    def _filled(self, command: str) -> str:
+    def filled(self, command: str) -> str:
         """Substitutes the test cluster's ports and the placeholder values into a command."""
         command = re.sub(r"\b8\d\d\d\b", lambda port: self.ports[port[0]], command)
         return re.sub(r"\b[A-Z][A-Z_]+\b", lambda word: self._known.get(word[0], word[0]), command)

@@ -1,11 +1,12 @@
 """Runs the examples of the README, the quickstart and the guides on a cluster started by `make up`."""
 
+import json
 import re
 from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.doc_runner import DocRunner, shell_for_make
+from tests.cluster.doc_runner import DocRunner, answers_in, is_like, shell_for_make
 from tests.cluster.tools import free_port_offset
 from tests.helpers import code_blocks
 
@@ -17,6 +18,15 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
     with shell_for_make(tmp_path_factory.mktemp("home"), free_port_offset("combined")) as reader:
         reader.type("make up")
         yield reader
+
+
+def test_limits_example_shows_and_changes_a_limit(reader):
+    (block,) = (each for each in code_blocks("http-api.md", "sh") if "/admin/limits" in each)
+    show, change = map(reader.filled, block.split("\n", 1))
+
+    reader.type(change)
+
+    assert next(answers_in(reader.type(show)))["groups"]["cache"]["lines_max"]["value"] == 2_000_000
 
 
 # The last page stops the cluster.
@@ -33,7 +43,7 @@ def pattern_of(shown: str) -> str:
 
 def test_readme_session_survives_the_death_of_any_node(tmp_path):
     """The session kills the node that happens to lead. The test then repeats the read without each cache node."""
-    (session,) = code_blocks("../README.md", "console")
+    call, session = code_blocks("../README.md", "console")
     steps = [step.split("\n", 1) for step in session.split("$ ")[1:]]
     read, value = steps[-1]
 
@@ -43,6 +53,10 @@ def test_readme_session_survives_the_death_of_any_node(tmp_path):
             printed = reader.type(command)
             assert re.fullmatch(pattern_of(shown), printed), printed
             transcript += printed
+
+        *command, shown = call.removeprefix("$ ").splitlines()
+        (told,) = answers_in(reader.type(reader.filled("\n".join(command))))
+        assert is_like(json.loads(shown), told)
 
         (restart,) = re.findall(r"stays down until `(.+)`", transcript)
         reader.type(restart)

@@ -1,6 +1,6 @@
 """Helpers for cluster tests: clusters with their own directory and ports, and HTTP calls to them.
 
-The host may pause at any time, and a leader that was paused for 0.2 s steps down by design. So a test must not
+The host may pause at any time, and a leader that was paused for an election timeout is replaced. So a test must not
 assume that the leader stays the same, or that a request finds a leader. Use `ask`, which retries like a client. Use
 `call` to test the error responses themselves.
 """
