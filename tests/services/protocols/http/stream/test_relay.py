@@ -140,4 +140,4 @@ async def test_the_number_of_relayed_streams_is_limited(far, near):
         await near.client.ws_connect("/stream?node=far")
 
     await socket.close()
-    await eventually(lambda: near.client.server.app[STREAMS]._relays._count == 0)
+    await eventually(lambda: near.client.server.app[STREAMS]._relays._relaying._count == 0)
