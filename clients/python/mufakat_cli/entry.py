@@ -24,7 +24,8 @@ def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
     if was_default:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        commands.main(prog_name="mufakat", obj=find_server)
+        # On Windows, click would expand wildcards and variables even in quoted arguments, such as keys and values.
+        commands.main(prog_name="mufakat", obj=find_server, windows_expand_args=False)
     finally:
         if was_default:
             # Ctrl-C during the interpreter's shutdown must not change the exit code.
