@@ -132,8 +132,11 @@ def why(error: Exception) -> str:
         return f"its certificate is not trusted: {cause.verify_message.rstrip('.')}"
     if isinstance(cause, ssl.SSLError) and cause.reason == "WRONG_VERSION_NUMBER":
         return "it does not use TLS; use http://"
-    # Use the error's own text for SSL and DNS errors, because `os.strerror` does not know their codes.
-    has_words = isinstance(cause, ssl.SSLError | socket.gaierror) or not cause.errno
+    if isinstance(cause, ConnectionRefusedError):
+        return "Connection refused"
+    # `os.strerror` does not know the codes of SSL, DNS and Windows. Python maps most Windows codes to EINVAL.
+    windows_code = getattr(cause, "winerror", None)
+    has_words = isinstance(cause, ssl.SSLError | socket.gaierror) or windows_code or not cause.errno
     return str(cause.strerror or cause) if has_words else os.strerror(cause.errno or 0)
 
 
