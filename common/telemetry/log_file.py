@@ -32,6 +32,8 @@ class LogFile(logging.Handler):
         self._bytes_max = bytes_max
         #: Never closed, because the process may still log after `logging.shutdown`.
         self._file = _opened(self._path)
+        #: The standard descriptors that point to the file. After a rename, `fstat` may no longer tell (see `_size`).
+        self._redirected = [number for number in _STANDARD if _is_same(number, self._file.fileno())]
         #: Number of lines dropped since the last successful write.
         self._lost = 0
         #: The last write stopped in the middle of a line.
@@ -40,7 +42,7 @@ class LogFile(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             line = self._line(record)
-            size = os.fstat(self._file.fileno()).st_size
+            size = self._size()
             if 0 < self._bytes_max < size + len(line) and size > 0:
                 self._roll_over()
             if self._lost:
@@ -51,6 +53,13 @@ class LogFile(logging.Handler):
             self._lost += 1
         except Exception:
             self.handleError(record)
+
+    def _size(self) -> int:
+        try:
+            return os.fstat(self._file.fileno()).st_size
+        except FileNotFoundError:
+            # On a Windows drive in WSL, `fstat` fails after a rename. A renamed file needs no rotation.
+            return 0
 
     def _line(self, record: logging.LogRecord) -> bytes:
         return (self.format(record) + "\n").encode("utf-8", "backslashreplace")
@@ -82,10 +91,9 @@ class LogFile(logging.Handler):
 
     def _switch_file(self) -> None:
         before = self._file
-        moved = [number for number in _STANDARD if _is_same(number, before.fileno())]
         self._file = _opened(self._path)
         before.close()
-        for number in moved:
+        for number in self._redirected:
             with suppress(OSError):
                 os.dup2(self._file.fileno(), number)
 

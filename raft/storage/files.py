@@ -80,7 +80,7 @@ class Files(Protocol):
     def open_readonly(self, path: Path) -> File: ...
 
     def rename(self, old: Path, new: Path) -> None:
-        """Renames a file or a directory."""
+        """Renames a file or a directory. Close a file first: on a Windows drive in WSL, the rename breaks `size`."""
 
     def remove(self, path: Path) -> None: ...
 

@@ -4,6 +4,7 @@ The writer tracks the end of the data, the durable offset and the preallocated s
 The space after the end always reads as zeroes, which is how recovery finds the end of the log.
 """
 
+from contextlib import closing
 from pathlib import Path
 
 from .errors import DiskFull
@@ -53,10 +54,11 @@ class SegmentWriter:
                 file.close()
                 files.remove(temporary)
             raise DiskFull(str(error)) from error
-        file.sync()
+        with closing(file):
+            file.sync()
         files.rename(temporary, path)
         files.sync_directory(path.parent)
-        return cls(file, seed=seed, end=len(start), ahead_bytes=ahead_bytes)
+        return cls(files.open(path), seed=seed, end=len(start), ahead_bytes=ahead_bytes)
 
     def record(self, type: RecordType, body: bytes, offset: int | None = None) -> bytes:
         """Encodes a record for `offset`, which defaults to the end of the segment."""

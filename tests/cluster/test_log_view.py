@@ -2,12 +2,14 @@
 
 import io
 import json
+import os
 import re
 
 import pytest
 
 from mufakat_server.services.tools.launcher.logs.tail import TAIL_BYTES, LogTail
 from mufakat_server.services.tools.launcher.logs.view import LogLine, LogView, by_time, wants_colours
+from tests.windows_drive import imitate_windows_drive
 
 
 def raw(second: float, event: str, **fields: object) -> str:
@@ -130,7 +132,10 @@ def test_new_lines_returns_each_complete_line_once(tmp_path):
     assert found == [["a"], [], ["bc", "d"]]
 
 
-def test_rotation_loses_no_line(tmp_path):
+@pytest.mark.parametrize("drive", ["Linux", "Windows"])
+def test_rotation_loses_no_line(tmp_path, monkeypatch, drive):
+    if drive == "Windows":
+        imitate_windows_drive(monkeypatch.setattr)
     path = tmp_path / "node.log"
     path.write_text("1\n")
     tail = LogTail(path)
@@ -138,7 +143,7 @@ def test_rotation_loses_no_line(tmp_path):
 
     with open(path, "a") as log:
         log.write("2\nlast words")
-    path.rename(path.with_name("node.log.1"))
+    os.replace(path, path.with_name("node.log.1"))
     found += tail.new_lines()
     path.write_text("3\n")
     found += tail.new_lines()

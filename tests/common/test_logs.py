@@ -25,6 +25,7 @@ from mufakat_server.common.telemetry.logs import (
     reopen_log_file,
 )
 from tests.helpers import ManualClock
+from tests.windows_drive import imitate_windows_drive
 
 
 @pytest.fixture(autouse=True)
@@ -155,6 +156,9 @@ def test_a_file_that_cannot_be_opened_fails_immediately(tmp_path: Path) -> None:
 PRINTING = """
 import os, sys
 from mufakat_server.common.telemetry.logs import configure_logs, get_logger
+from tests.windows_drive import imitate_windows_drive
+if sys.argv[2] == "Windows":
+    imitate_windows_drive()
 configure_logs(file=sys.argv[1], file_bytes_max=4096)
 for number in range(200):
     get_logger("x").info("line", number=number)
@@ -164,8 +168,8 @@ for number in range(200):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("shares", [True, False])
-def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, shares: bool) -> None:
+@pytest.mark.parametrize(("shares", "drive"), [(True, "Linux"), (False, "Linux"), (True, "Windows")])
+def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, shares: bool, drive: str) -> None:
     """Crash output of the interpreter must appear in the current log file, not in a rotated file. Output that was
     not directed to the log file is unaffected."""
     path = tmp_path / "node.log"
@@ -173,7 +177,7 @@ def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, share
 
     with open(output, "ab") as stream:
         subprocess.run(
-            [sys.executable, "-c", PRINTING, str(path)], stdout=stream, stderr=stream, check=True, timeout=60,
+            [sys.executable, "-c", PRINTING, str(path), drive], stdout=stream, stderr=stream, check=True, timeout=60,
             cwd=Path(__file__).parents[2],
         )  # fmt: skip
 
@@ -186,12 +190,17 @@ def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, share
         assert len(output.read_text().splitlines()) == 400
 
 
-def test_a_renamed_log_file_is_reopened_as_soon_as_that_is_possible(tmp_path: Path) -> None:
+@pytest.mark.parametrize("drive", ["Linux", "Windows"])
+def test_a_renamed_log_file_is_reopened_as_soon_as_that_is_possible(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, drive: str
+) -> None:
     """`logrotate` renames the file and may then compress it."""
+    if drive == "Windows":
+        imitate_windows_drive(monkeypatch.setattr)
     path, renamed = tmp_path / "node.log", tmp_path / "node.log-1"
     configure_logs(file=str(path))
     get_logger("x").info("before")
-    path.rename(renamed)
+    os.replace(path, renamed)
 
     path.mkdir()
     reopen_log_file()

@@ -67,7 +67,8 @@ class LogTail:
 
     def _read_on(self, file: BinaryIO) -> list[str]:
         """Returns the complete lines after the current file position."""
-        if os.fstat(file.fileno()).st_size < file.tell():
+        status = _status(file)
+        if status is not None and status.st_size < file.tell():
             file.seek(0)  # the file was truncated
             self._partial = b""
         return self._split(file.read())
@@ -85,7 +86,16 @@ class LogTail:
             current = os.stat(self._path)
         except FileNotFoundError:
             return False  # being rotated or deleted; check again on the next read
-        return not os.path.samestat(current, os.fstat(file.fileno()))
+        status = _status(file)
+        return status is None or not os.path.samestat(current, status)
+
+
+def _status(file: BinaryIO) -> os.stat_result | None:
+    """Returns None if the file is on a Windows drive in WSL and was renamed, because `fstat` then fails."""
+    try:
+        return os.fstat(file.fileno())
+    except FileNotFoundError:
+        return None
 
 
 def _lines_of_older(path: Path, count: int) -> list[str]:
