@@ -155,16 +155,18 @@ class RealFile:
         if not hasattr(os, "posix_fallocate"):
             return
         before = self.size()
+        if size <= before:
+            return
         try:
-            os.posix_fallocate(self._descriptor, 0, size)
+            # Pass only the new range. If the file system lacks fallocate, glibc makes a call for each block of it.
+            os.posix_fallocate(self._descriptor, before, size - before)
         except OSError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
                 raise
         # On ext4, the first write to a reserved block also changes metadata, so its sync needs an extra disk write.
         # Write zeroes now, so that later appends do not pay this cost.
         start = max(before, size - ZEROED_BYTES_MAX)
-        if start < size:
-            self.write(start, bytes(size - start))
+        self.write(start, bytes(size - start))
 
     @_adds_file_name
     def size(self) -> int:

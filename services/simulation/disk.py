@@ -257,7 +257,8 @@ class ReadonlyFile(DiskFile):
         raise os_error(errno.EINVAL, self.path)
 
     def preallocate(self, size: int) -> None:
-        raise os_error(errno.EBADF, self.path)
+        if size > self.size():
+            raise os_error(errno.EBADF, self.path)
 
 
 class DiskLock:
