@@ -5,8 +5,12 @@ After a failed fsync the content of the disk is unknown (Rebello et al., ATC'20)
 """
 
 
+class NoDirectorySync(OSError):
+    """The file system cannot sync a directory, so a power loss may undo the creation or the rename of a file."""
+
+
 class StorageError(Exception):
-    """Base class of all errors that this package defines."""
+    """Base class of the other errors that this package defines."""
 
 
 class DataDirectoryInUse(StorageError):

@@ -16,7 +16,7 @@ from functools import wraps
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
-from .errors import DataDirectoryInUse
+from .errors import DataDirectoryInUse, NoDirectorySync
 
 try:
     import fcntl
@@ -25,6 +25,8 @@ except ImportError:  # On Windows nodes run in Docker, but the CLI must still be
 
 #: Errors that mean that the disk is full. They leave existing data unchanged.
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
+#: Errors that mean that the file system lacks a kind of sync. They say nothing about the state of the disk.
+_NO_SUCH_SYNC_ERRNOS = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
 #: When space is reserved for a file, at most this many bytes at the end of that space are written as zeroes.
 ZEROED_BYTES_MAX = 1024 * 1024
 
@@ -84,13 +86,26 @@ class Files(Protocol):
 
     def remove(self, path: Path) -> None: ...
 
-    def sync_directory(self, directory: Path) -> None: ...
+    def sync_directory(self, directory: Path) -> None:
+        """Makes the names in the directory durable. Raises `NoDirectorySync` if the file system cannot do that."""
 
     def lock(self, path: Path) -> Lock:
         """Takes an exclusive lock on the file, creating it if needed. Raises `DataDirectoryInUse` if it is locked."""
 
     def lock_shared(self, path: Path) -> Lock:
         """Takes a shared lock on an existing file. Raises `DataDirectoryInUse` if it is locked exclusively."""
+
+
+def sync_descriptor(descriptor: int) -> None:
+    """Makes an open file or directory durable, as far as its file system allows."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # macOS: fsync alone leaves the data in the drive's cache
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _NO_SUCH_SYNC_ERRNOS:  # A network share may support only fsync.
+                raise
+    os.fsync(descriptor)
 
 
 def _adds_file_name(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -230,8 +245,10 @@ class RealFiles:
     def sync_directory(self, directory: Path) -> None:
         descriptor = os.open(directory, os.O_RDONLY | getattr(os, "O_DIRECTORY", 0))
         try:
-            os.fsync(descriptor)
+            sync_descriptor(descriptor)
         except OSError as error:
+            if error.errno in _NO_SUCH_SYNC_ERRNOS:
+                raise NoDirectorySync(error.errno, "Its file system cannot sync a folder", str(directory)) from error
             error.filename = str(directory)
             raise
         finally:

@@ -17,6 +17,7 @@ from mufakat_server.raft.storage import (
     StorageError,
     WrongCluster,
 )
+from mufakat_server.raft.storage.errors import NoDirectorySync
 from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS
 from mufakat_server.services.base.replicated.versions import UnknownCommand
 
@@ -95,6 +96,8 @@ def advice_for(error: BaseException) -> str:
         return "finish the recovery with that command, then start the node"
     if isinstance(error, DiskFull):
         return "free some space, then start the node again"
+    if isinstance(error, NoDirectorySync):
+        return f"a power failure could lose acknowledged data there: {_ANOTHER_FOLDER}, on a local disk"
     if isinstance(error, OSError):
         return _advice_for_system(error)
     if isinstance(error, SettingsError):

@@ -30,6 +30,7 @@ from mufakat_server.common.settings.config import CLUSTER_SECRET_LENGTH_MIN, PEE
 from mufakat_server.common.settings.parsers import SettingsError, parse_folder
 from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.raft.storage.cluster import load_cluster_id
+from mufakat_server.raft.storage.files import sync_descriptor
 from mufakat_server.services.server.process_file import probe_any_release
 
 from .errors import ClusterError, Conflict, NoCluster, UsageError
@@ -131,7 +132,7 @@ def write_file(path: Path, text: str, *, mode: int = 0o644) -> None:
         with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "w", encoding="utf-8") as file:
             file.write(text)
             file.flush()
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
         os.replace(temporary, path)
     except OSError as error:
         with contextlib.suppress(OSError):

@@ -8,6 +8,7 @@ import socket
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -81,6 +82,15 @@ def test_the_error_names_a_directory_that_cannot_be_synced(tmp_path, monkeypatch
     error = failure(lambda: RealFiles().sync_directory(tmp_path))
 
     assert describe(error) == f"{tmp_path}: Input/output error"
+
+
+def test_a_file_system_without_directory_sync_is_named_as_the_cause(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EINVAL, os.strerror(errno.EINVAL))))
+
+    error = failure(lambda: RealFiles().make_directory(tmp_path / "data"))
+
+    assert describe(error) == f"{tmp_path}: Its file system cannot sync a folder"
+    assert "choose another folder with MUFAKAT_DATA_DIR" in advice_for(error)
 
 
 def serve(folder: Path, *flags: str) -> tuple[int, str]:

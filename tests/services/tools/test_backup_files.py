@@ -1,7 +1,10 @@
 """Tests that a backup file is written atomically, replaces only a regular file and leaves no temporary file."""
 
+import errno
+import fcntl
 import os
 import socket
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -100,3 +103,66 @@ def test_only_a_complete_backup_replaces_the_old_file_and_it_gets_mode_600(tmp_p
 
     assert (backup.path, backup.head.group, file.read_bytes()) == (file, "lock", whole)
     assert file.stat().st_mode & 0o777 == 0o600
+
+
+def is_folder(descriptor: int) -> bool:
+    return stat.S_ISDIR(os.fstat(descriptor).st_mode)
+
+
+def fail_folder_sync(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    def fsync(descriptor: int) -> None:
+        if is_folder(descriptor):
+            raise OSError(code, os.strerror(code))
+
+    monkeypatch.delattr(fcntl, "F_FULLFSYNC", raising=False)
+    monkeypatch.setattr(os, "fsync", fsync)
+
+
+@pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOTSUP, errno.EACCES])
+def test_a_backup_succeeds_in_a_folder_that_has_no_sync(tmp_path, monkeypatch, code):
+    file, whole = tmp_path / "lock.backup", backup_of("lock")
+    file.write_bytes(b"yesterday")
+    fail_folder_sync(monkeypatch, code)
+
+    write_backup(file, [whole])
+
+    assert ([file], whole) == (list(tmp_path.iterdir()), file.read_bytes())
+
+
+def test_a_disk_error_after_the_rename_does_not_deny_the_new_file(tmp_path, monkeypatch):
+    file, whole = tmp_path / "lock.backup", backup_of("lock")
+    fail_folder_sync(monkeypatch, errno.EIO)
+
+    with pytest.raises(ClusterError, match=r"lock\.backup was written, but .*: input/output error"):
+        write_backup(file, [whole])
+
+    assert whole == file.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [
+        (0, ["full file", "full folder"]),
+        (errno.ENOTSUP, ["full file", "plain file", "full folder", "plain folder"]),
+        (errno.EIO, ["full file", "failed"]),
+    ],
+    ids=["local disk", "network share", "broken disk"],
+)
+def test_a_backup_on_macos_flushes_the_cache_of_the_drive(tmp_path, monkeypatch, code, expected):
+    whole, calls = backup_of("lock"), []
+
+    def sync(descriptor: int, command: int = 0) -> None:
+        kind = "full" if command == fcntl.F_FULLFSYNC else "plain"
+        calls.append(f"{kind} {'folder' if is_folder(descriptor) else 'file'}")
+        if command and code:
+            raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", sync)
+    monkeypatch.setattr(os, "fsync", sync)
+    try:
+        write_backup(tmp_path / "lock.backup", [whole])
+    except ClusterError:
+        calls.append("failed")
+
+    assert expected == calls

@@ -15,7 +15,8 @@ from typing import BinaryIO
 
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.backup import Backup, verify_backup
-from mufakat_server.raft.storage.files import RealFiles
+from mufakat_server.raft.storage.errors import NoDirectorySync
+from mufakat_server.raft.storage.files import RealFiles, sync_descriptor
 
 from ..errors import ClusterError, UsageError, reason
 
@@ -69,16 +70,30 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
         with open(temporary, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
             yield output
             output.flush()
-            os.fsync(output.fileno())
+            sync_descriptor(output.fileno())
         check_target(file)
         os.replace(temporary, file)
-        RealFiles().sync_directory(file.absolute().parent)
     except OSError as error:
         raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     finally:
         # On a read-only file system, this fails even for a missing file, and would hide the first error.
         with suppress(OSError):
             temporary.unlink()
+    _sync_name(file)
+
+
+def _sync_name(file: Path) -> None:
+    """Makes the new name of a complete file durable, if its folder allows that."""
+    try:
+        RealFiles().sync_directory(file.absolute().parent)
+    except (NoDirectorySync, PermissionError):
+        # Some shared folders have no such sync, and a folder without read permission cannot be opened for it.
+        pass
+    except OSError as error:
+        raise ClusterError(
+            f"{file} was written, but a power failure may undo this, because its folder could not be synced: "
+            f"{reason(error)}. Check the disk, and repeat the command."
+        ) from error
 
 
 def describe_backup(backup: Backup) -> str:
