@@ -30,6 +30,7 @@ _FORM = re.compile(rb"[\w.%+-]+=")
 _WORD = re.compile(rb"[A-Za-z_]+")
 _WORD_LENGTH_MAX = 16
 _ENUM = re.compile(r"Invalid enum value (?P<value>.*)", re.DOTALL)
+_NOT_A_TIME = re.compile(r"Invalid RFC3339 encoded datetime|Expected `datetime( \| null)?`, got `[^`]*`")
 _STEP = re.compile(r"\.([^.\[]+)|\[(\d+|\.\.\.)\]")
 
 #: Literals from programming languages that clients send by mistake, with the hint for each.
@@ -71,14 +72,30 @@ def describe_decode_error(
     """Returns the message for an error that msgspec raised while decoding the struct `kind`.
     `whole` is the message's word for the input, and `noun` its word for one part. `text` is the raw JSON, if any."""
     if isinstance(error, UnicodeDecodeError):
-        return f"The {whole} is not valid UTF-8: {_encoding(text) or 'send text encoded as UTF-8'}."
+        return f"The {whole} is not valid UTF-8: {_encoding(text) or _send_utf8(whole)}."
     if isinstance(error, RecursionError):
         return f"The {whole} is nested too deeply; send fewer lists and objects inside one another."
     if not isinstance(error, msgspec.ValidationError):
         return f"The {whole} is not valid JSON: {_not_json(str(error), text)}."
     match = _AT.fullmatch(str(error))
     assert match is not None, "the pattern matches any text"
-    return _invalid(match["what"], (match["path"] or "$")[1:].lstrip("."), kind, noun, whole)
+    path = (match["path"] or "$")[1:].lstrip(".")
+    if _NOT_A_TIME.fullmatch(match["what"]):
+        return f"The {noun} `{_clip(path)}` must be a time such as `2026-12-21T08:00:00+01:00`{_time_advice(text)}."
+    return _invalid(match["what"], path, kind, noun, whole)
+
+
+def _send_utf8(whole: str) -> str:
+    # Windows PowerShell 5.1 encodes a body as Latin-1, unless the content type names a charset.
+    in_powershell = "; in PowerShell, use `-ContentType 'application/json; charset=utf-8'`" if whole == "body" else ""
+    return f"send text encoded as UTF-8{in_powershell}"
+
+
+def _time_advice(text: bytes) -> str:
+    """Returns a hint if `text` has a time in the format of `ConvertTo-Json` in Windows PowerShell 5.1."""
+    if b"/Date(" not in text:
+        return ""
+    return ", not `/Date(...)/`; in PowerShell, convert it with `.ToUniversalTime().ToString('o')`"
 
 
 def _not_json(message: str, text: bytes) -> str:

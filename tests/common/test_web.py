@@ -4,6 +4,7 @@ server."""
 import asyncio
 import json
 import socket
+from datetime import datetime
 from typing import Annotated, Literal
 from unittest.mock import AsyncMock
 
@@ -41,6 +42,7 @@ class Thing(msgspec.Struct, forbid_unknown_fields=True):
     mode: Annotated[Literal["X", "S"], msgspec.Meta(description="of both")] = "X"
     value: msgspec.Raw = msgspec.Raw(b"null")
     parts: Annotated[list[Part], msgspec.Meta(max_length=2, description="some")] = []
+    at: datetime | None = None
 
 
 class Options(msgspec.Struct, forbid_unknown_fields=True):
@@ -155,6 +157,12 @@ JSON = {"Content-Type": "application/json"}
         ('{"key": "a"}'.encode("utf-16-be"), "UTF-16"),
         ('{"key": "a"}'.encode("utf-16"), "not valid UTF-8"),
         (b'{"key": "\xff"}', "not valid UTF-8"),
+        (b'{"key": "a", "at": "tomorrow"}', "The field `at` must be a time such as `2026-12-21T08:00:00+01:00`."),
+        (b'{"key": "a", "at": 5}', "The field `at` must be a time such as"),
+        # Windows PowerShell 5.1 sends Latin-1, and has two formats for a time.
+        ('{"key": "é"}'.encode("latin-1"), "in PowerShell, use `-ContentType 'application/json; charset=utf-8'`."),
+        (rb'{"key": "a", "at": "\/Date(1797836400000)\/"}', "convert it with `.ToUniversalTime().ToString('o')`."),
+        (rb'{"key": "a", "at": {"value": "\/Date(1797836400000)\/", "DisplayHint": 2}}', "not `/Date(...)/`"),
         # The node does not decode a raw value, but later returns it as JSON.
         (b'{"key": "a", "value": "\xff"}', "not valid UTF-8"),
         (b'{"key": "a", "value": {"\xc3(": 1}}', "not valid UTF-8"),
