@@ -112,3 +112,10 @@ def test_every_message_in_the_troubleshooting_page_exists_in_the_code():
 
     assert len(patterns) > 20
     assert [message for message, pattern in patterns.items() if not re.search(pattern, texts())] == []
+
+
+def test_the_windows_quickstart_teaches_a_ttl_and_a_receipt():
+    lines = "".join(code_blocks("quickstart-windows.md", "powershell")).splitlines()
+
+    for path, field in (("/lock/acquire", "ttl"), ("/queue/ack", "receipt")):
+        assert {True} == {field in line for line in lines if path in line}, path

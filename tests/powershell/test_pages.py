@@ -89,24 +89,37 @@ def test_rejected_requests_show_the_documented_reasons(cluster, tmp_path):
 
     printed = paste(script, tmp_path, cluster)
 
-    assert re.match("bad_request\n.*The body must be JSON.*The body is not valid UTF-8", printed, re.S), printed
+    assert re.match("bad_request\n.*The body must be JSON.*The body is not valid UTF-8.*charset=utf-8", printed, re.S)
 
 
-def test_ask_prints_an_error_that_is_only_in_the_response_stream(tmp_path):
-    """PowerShell 5.1 may report an error like this, with a stream that it has already read."""
-    failing = """
-        class Response {
-            [IO.Stream] GetResponseStream() {
-                $stream = [IO.MemoryStream]::new([Text.Encoding]::UTF8.GetBytes('{"ok":false}'))
-                $stream.Position = $stream.Length
-                return $stream
-            }
-        }
-        class Rejected : Exception { $Response = [Response]::new() }
-        function Invoke-RestMethod { throw [Rejected]::new() }
+@combined
+def test_ask_prints_responses_unchanged(cluster, tmp_path):
+    """PowerShell's own commands would escape the backticks of an error, and reformat the time."""
+    value = '{"name":"Zoë <ł>","at":"2026-12-24T18:00:00.10+07:00"}'
+    script = f"""{ASK}
+        Ask 8001/lock/acquire '{{}}'
+        $null = Ask 8001/cache/put '{{"key": "A", "val": {value}}}'
+        Ask '8001/cache/read?key=A'
     """
 
-    assert paste(f"{failing}{ASK}Ask 8000/lock/acquire", tmp_path) == '{"ok":false}\n'
+    rejected, read = paste(script, tmp_path, cluster).splitlines()
+
+    assert "The field `key` is missing" in rejected
+    assert value in read
+
+
+@combined
+def test_the_remedy_for_a_date_of_version_5_works(cluster, tmp_path):
+    script = rf"""{ASK}
+        $rejected = Ask 8001/queue/push '{{"queue": "q", "payload": 1, "not_before": "\/Date(1797836400000)\/"}}'
+        $remedy = [regex]::Match($rejected, 'convert it with `(.+)`').Groups[1].Value
+        $time = Invoke-Expression "(Get-Date)$remedy"
+        Ask 8001/queue/push (@{{queue = 'q'; payload = 1; not_before = $time}} | ConvertTo-Json)
+    """
+
+    printed = paste(script, tmp_path, cluster)
+
+    assert json.loads(printed)["ok"], printed
 
 
 def test_pages_use_no_operator_that_version_5_lacks(tmp_path):
