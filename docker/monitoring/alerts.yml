@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: Its groups keep working while a majority of their nodes is up.
-          runbook_url: docs/monitoring.md#mufakatnodedown
+          runbook: docs/monitoring.md#mufakatnodedown
 
       # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
       - alert: MufakatNotWatched
@@ -25,7 +25,7 @@ groups:
         annotations:
           summary: Prometheus scrapes no Mufakat node
           description: No other Mufakat alert can fire.
-          runbook_url: docs/monitoring.md#mufakatnotwatched
+          runbook: docs/monitoring.md#mufakatnotwatched
 
       # A group whose nodes are all down reports no metrics. The rule therefore remembers a group for one day, as long
       # as one of its nodes is still a scrape target.
@@ -39,7 +39,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} has no leader
           description: It refuses all writes and all consistent reads.
-          runbook_url: docs/monitoring.md#mufakatnoleader
+          runbook: docs/monitoring.md#mufakatnoleader
 
       - alert: MufakatNodeWithoutLeader
         expr: |
@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach the leader of the group {{ $labels.group }}"
           description: Other nodes can. This node refuses its clients.
-          runbook_url: docs/monitoring.md#mufakatnodewithoutleader
+          runbook: docs/monitoring.md#mufakatnodewithoutleader
 
       # A rolling restart of five nodes changes the leader at most five times. The counter also rises if a node finds
       # the same leader again, but the term does not.
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} changes its leader often
           description: "{{ $value | printf \"%.0f\" }} times in 15 minutes. Writes wait during each change."
-          runbook_url: docs/monitoring.md#mufakatleaderchanges
+          runbook: docs/monitoring.md#mufakatleaderchanges
 
       - alert: MufakatGroupDamaged
         expr: mufakat_group_refused == 1
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has damaged data for the group {{ $labels.group }}"
           description: The group has one replica less until the node is repaired.
-          runbook_url: docs/monitoring.md#mufakatgroupdamaged
+          runbook: docs/monitoring.md#mufakatgroupdamaged
 
       - alert: MufakatReleaseTooOld
         expr: mufakat_group_too_new == 1
@@ -80,7 +80,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs a release that is too old for its data of {{ $labels.group }}"
           description: The group has one replica less until the node is upgraded. The data needs no repair.
-          runbook_url: docs/monitoring.md#mufakatreleasetooold
+          runbook: docs/monitoring.md#mufakatreleasetooold
 
   - name: mufakat-replication
     rules:
@@ -93,7 +93,7 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} does not keep up with the group {{ $labels.group }}"
           description: It is {{ $value }} entries behind the leader, so it is not a full replica.
-          runbook_url: docs/monitoring.md#mufakatfollowerbehind
+          runbook: docs/monitoring.md#mufakatfollowerbehind
 
       - alert: MufakatApplyBehind
         expr: mufakat_apply_lag_entries > 10000
@@ -102,7 +102,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is slow to apply the log of the group {{ $labels.group }}"
           description: "{{ $value }} committed entries are not yet applied. Its clients wait."
-          runbook_url: docs/monitoring.md#mufakatapplybehind
+          runbook: docs/monitoring.md#mufakatapplybehind
 
       # Peers that are down are excluded, because they have their own alert.
       - alert: MufakatPeerUnreachable
@@ -114,7 +114,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no connection to {{ $labels.peer }}"
           description: Another node is connected, so check the network between these two.
-          runbook_url: docs/monitoring.md#mufakatpeerunreachable
+          runbook: docs/monitoring.md#mufakatpeerunreachable
 
       - alert: MufakatStalls
         expr: increase(mufakat_stalls_total[15m]) >= 3
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} stalls repeatedly"
           description: "It paused {{ $value | printf \"%.0f\" }} times for over 0.2 s in 15 minutes. Requests waited."
-          runbook_url: docs/monitoring.md#mufakatstalls
+          runbook: docs/monitoring.md#mufakatstalls
 
       # A CPU limit causes many pauses that are too short for a stall.
       # `for` is longer than the range, so one long pause does not fire the alert.
@@ -133,7 +133,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} or its host is overloaded"
           description: "It is paused for {{ $value | humanizePercentage }} of the time. Requests are slow."
-          runbook_url: docs/monitoring.md#mufakatoverloaded
+          runbook: docs/monitoring.md#mufakatoverloaded
 
   - name: mufakat-disks
     rules:
@@ -143,7 +143,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is full
           description: The node refuses writes until space is freed.
-          runbook_url: docs/monitoring.md#mufakatdiskfull
+          runbook: docs/monitoring.md#mufakatdiskfull
 
       # The prediction needs an hour of samples. A few seconds of writes, extended to a day, would fill any disk.
       - alert: MufakatDiskFilling
@@ -155,7 +155,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} will be full within a day
           description: This is predicted from its free space in the last six hours.
-          runbook_url: docs/monitoring.md#mufakatdiskfilling
+          runbook: docs/monitoring.md#mufakatdiskfilling
 
       # The threshold is half of the minimum election timeout.
       - alert: MufakatFsyncSlow
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is slow
           description: "1% of fsyncs take {{ $value | humanizeDuration }} or more. Writes wait for them."
-          runbook_url: docs/monitoring.md#mufakatfsyncslow
+          runbook: docs/monitoring.md#mufakatfsyncslow
 
   - name: mufakat-clients
     rules:
@@ -182,7 +182,7 @@ groups:
         annotations:
           summary: Requests of {{ $labels.operation }} fail
           description: "{{ $value | humanizePercentage }} of them fail because of the cluster, not the clients."
-          runbook_url: docs/monitoring.md#mufakatrequestsfail
+          runbook: docs/monitoring.md#mufakatrequestsfail
 
       - alert: MufakatConnectionsRefused
         expr: increase(http_refused_total{listener=~"clients|redis", reason="too_many_connections"}[5m]) > 0
@@ -191,7 +191,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
           description: Its listener for {{ $labels.listener }} has reached the connection limit.
-          runbook_url: docs/monitoring.md#mufakatconnectionsrefused
+          runbook: docs/monitoring.md#mufakatconnectionsrefused
 
       - alert: MufakatCertificateEnds
         expr: mufakat_certificate_expires_timestamp_seconds - time() < 14 * 86400
@@ -200,7 +200,7 @@ groups:
         annotations:
           summary: The certificate of {{ $labels.instance }} for {{ $labels.listener }} expires soon
           description: "In {{ $value | humanizeDuration }}. After that, TLS verification of the node fails."
-          runbook_url: docs/monitoring.md#mufakatcertificateends
+          runbook: docs/monitoring.md#mufakatcertificateends
 
       # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
       # normal.
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} has used most of its limit {{ $labels.limit }}
           description: "{{ $value | humanizePercentage }} is used. At the limit, the group refuses new data."
-          runbook_url: docs/monitoring.md#mufakatlimitnear
+          runbook: docs/monitoring.md#mufakatlimitnear
 
       - alert: MufakatKeysForgotten
         expr: max by (cluster, group) (increase(mufakat_idempotency_forgotten_early_total[15m])) > 0
@@ -225,7 +225,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} forgets idempotency keys early
           description: A retry with a forgotten key is executed a second time.
-          runbook_url: docs/monitoring.md#mufakatkeysforgotten
+          runbook: docs/monitoring.md#mufakatkeysforgotten
 
       - alert: MufakatPermanentKeysEvicted
         expr: max by (cluster) (increase(cache_permanent_evicted_total[15m])) > 0
@@ -233,7 +233,7 @@ groups:
         annotations:
           summary: The full cache evicts Redis strings that have no expiry
           description: An application may lose counters or other data that it expects to stay.
-          runbook_url: docs/monitoring.md#mufakatpermanentkeysevicted
+          runbook: docs/monitoring.md#mufakatpermanentkeysevicted
 
   - name: mufakat-services
     rules:
@@ -251,7 +251,7 @@ groups:
         annotations:
           summary: Messages of the queue {{ $labels.queue }} fail permanently
           description: Prometheus has found new dead letters in the last 15 minutes.
-          runbook_url: docs/monitoring.md#mufakatdeadletters
+          runbook: docs/monitoring.md#mufakatdeadletters
 
       # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
       # delivery, which `increase` therefore misses.
@@ -269,7 +269,7 @@ groups:
         annotations:
           summary: No consumer reads the queue {{ $labels.queue }}
           description: The oldest message has waited {{ $value | humanizeDuration }}.
-          runbook_url: docs/monitoring.md#mufakatqueuewithoutconsumers
+          runbook: docs/monitoring.md#mufakatqueuewithoutconsumers
 
       - alert: MufakatJobRunsLong
         expr: max by (cluster, queue) (mufakat_queue_oldest_running_seconds) > 3600
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: A job of the queue {{ $labels.queue }} may hang
           description: It has been running for {{ $value | humanizeDuration }}.
-          runbook_url: docs/monitoring.md#mufakatjobrunslong
+          runbook: docs/monitoring.md#mufakatjobrunslong
 
       # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old.
       - alert: MufakatScheduleBlocked
@@ -289,7 +289,7 @@ groups:
         annotations:
           summary: A schedule of the queue {{ $labels.queue }} skips its runs
           description: "{{ $value }} runs were skipped in an hour, because an earlier run is unfinished."
-          runbook_url: docs/monitoring.md#mufakatscheduleblocked
+          runbook: docs/monitoring.md#mufakatscheduleblocked
 
       - alert: MufakatDeadlocks
         expr: sum by (cluster) (increase(lock_deadlocks_total[15m])) > 0
@@ -297,4 +297,4 @@ groups:
         annotations:
           summary: Programs wait for each other's locks
           description: "{{ $value | printf \"%.0f\" }} lock requests were refused in 15 minutes."
-          runbook_url: docs/monitoring.md#mufakatdeadlocks
+          runbook: docs/monitoring.md#mufakatdeadlocks

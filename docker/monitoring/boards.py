@@ -74,7 +74,7 @@ LOOP_LAG = Panel(
 
 OVERVIEW = Board("mufakat-overview", "Mufakat: overview", "Cluster health and activity.", (
     (
-        value("Alerts", "Alerts that fire now. Prometheus lists them under Alerts, each with a runbook link.",
+        value("Alerts", "Alerts that fire now. Prometheus lists them, each with its section of the manual.",
               'count(ALERTS{alertname=~"Mufakat.+", alertstate="firing", cluster="$cluster"}) or vector(0)', red=1),
         value("Nodes down", "Nodes whose last scrape failed.",
               'count(up{job="mufakat", @} == 0) or vector(0)', red=1),
@@ -128,7 +128,8 @@ RAFT = Board("mufakat-raft", "Mufakat: Raft", "Leaders, logs, disks and the netw
     (WHO_LEADS,),
     (
         Panel("Entries committed", "How much a group writes.",
-              {"{{group}}": "rate(max by (group) (raft_commit_index{@})[rate:])"}, "ops"),
+              # The median ignores a node that catches up or is cut off.
+              {"{{group}}": "quantile by (group) (0.5, deriv(raft_commit_index{@}[rate]))"}, "ops"),
         Panel("Write latency", "99th percentile, at the node that received the request.",
               {"{{group}} {{instance}}": quantile(0.99, "raft_propose_seconds", "group, instance")}, "s"),
         Panel("Fsync", "99% finished within this time.",

@@ -87,6 +87,8 @@ def leaders() -> dict[str, Any]:
 
 
 def panel(told: Panel, number: int, place: dict[str, int]) -> dict[str, Any]:
+    # With a range query, a single value would show the last result of the range, however old it is.
+    shared = {"datasource": SOURCE, **({"instant": True, "range": False} if told.kind == "value" else {})}
     return {
         "id": number,
         "type": TYPES[told.kind],
@@ -95,7 +97,7 @@ def panel(told: Panel, number: int, place: dict[str, int]) -> dict[str, Any]:
         "datasource": SOURCE,
         "gridPos": place,
         "targets": [
-            {"refId": chr(ord("A") + each), "datasource": SOURCE, "expr": expression(query), "legendFormat": legend}
+            {"refId": chr(ord("A") + each), **shared, "expr": expression(query), "legendFormat": legend}
             for each, (legend, query) in enumerate(told.queries.items())
         ],
         "fieldConfig": {"defaults": field(told), "overrides": []},
@@ -105,7 +107,7 @@ def panel(told: Panel, number: int, place: dict[str, int]) -> dict[str, Any]:
 
 def expression(query: str) -> str:
     """Expands the placeholders in a query from `boards.py` to Grafana variables."""
-    return query.replace("@", CHOSEN).replace("[rate", "[$__rate_interval")
+    return query.replace("@", CHOSEN).replace("[rate]", "[$__rate_interval]")
 
 
 _GRAPH = {

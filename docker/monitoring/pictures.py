@@ -28,7 +28,7 @@ def draw_panel(axes: Axes, panel: Panel, server: Prometheus, seconds: range, rat
     """Draws the panel's queries at the given Unix times. The x axis counts from the first of them."""
     for legend, query in panel.queries.items():
         expression = query.replace("@", 'job="mufakat"').replace('cluster="$cluster"', 'cluster!=""')
-        expression = expression.replace("[rate", f"[{rate_seconds}s")
+        expression = expression.replace("[rate]", f"[{rate_seconds}s]")
         for series in server.query_range(expression, seconds.start, seconds.stop, seconds.step):
             values = {at: float(value) for at, value in series["values"]}
             label = legend

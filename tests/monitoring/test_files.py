@@ -1,5 +1,6 @@
 """Tests that the alert rules and dashboards in `docker/monitoring/` match their docs and the nodes' metrics."""
 
+import json
 import re
 import shutil
 
@@ -7,7 +8,7 @@ import pytest
 
 from docker.monitoring import grafana
 from docker.monitoring.boards import BOARDS
-from docker.monitoring.server import FOLDER, write_settings
+from docker.monitoring.server import FOLDER, USUAL_INTERVAL, write_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.helpers import code_blocks
@@ -53,6 +54,43 @@ def test_prometheus_can_read_the_examples_in_the_docs(place, tmp_path):
     promtool("check", "config", "--syntax-only", tmp_path / "shown.yml")
 
 
+def test_the_jobs_in_the_docs_scrape_as_often_as_grafana_assumes():
+    """Grafana's shortest rate covers one minute, in which the default of Prometheus gives only one sample."""
+    jobs = code_blocks("monitoring.md", "yaml")
+
+    assert [[USUAL_INTERVAL]] * 2 == [re.findall(r"^    scrape_interval: (\w+)$", job, re.MULTILINE) for job in jobs]
+
+
+def test_no_query_depends_on_the_evaluation_interval():
+    """A subquery without a step uses that interval. With its default, a rate over one minute gets only one sample."""
+    assert [] == re.findall(r"\[[^][]+:\]", "".join([ALERTS, *grafana.files().values()]))
+
+
+@needs_promtool
+def test_the_commit_rate_ignores_a_node_that_catches_up(tmp_path):
+    (panel,) = (each for line in BOARDS["raft"].lines for each in line if each.title == "Entries committed")
+    query = panel.queries["{{group}}"].replace("@", "").replace("[rate]", "[1m]")
+    nodes = {"a": "0+30x40", "b": "0+30x40", "restarted": "0+30x37 0 1170 1200"}
+    series = [
+        {"series": f'raft_commit_index{{group="g", instance="{node}"}}', "values": values}
+        for node, values in nodes.items()
+    ]
+    expected = {"expr": query, "eval_time": "10m7s", "exp_samples": [{"labels": '{group="g"}', "value": 2}]}
+    test = {"interval": USUAL_INTERVAL, "input_series": series, "promql_expr_test": [expected]}
+    (tmp_path / "test.yml").write_text(json.dumps({"evaluation_interval": "1m", "tests": [test]}))
+
+    promtool("test", "rules", tmp_path / "test.yml")
+
+
+def test_only_the_tiles_ask_for_the_current_value():
+    """With a range query, a tile would keep its old value while the query has no result."""
+    panels = [panel for board in BOARDS.values() for panel in grafana.dashboard(board)["panels"]]
+
+    kinds = {(panel["type"], each.get("instant"), each.get("range")) for panel in panels for each in panel["targets"]}
+
+    assert {("stat", True, False), ("timeseries", None, None), ("state-timeline", None, None)} == kinds
+
+
 def test_each_alert_has_a_scenario_in_which_real_metrics_fire_it():
     scenarios = "".join(path.read_text("utf-8") for path in ROOT.glob("tests/monitoring/test_alerts_of_*.py"))
 
@@ -65,7 +103,9 @@ def test_each_alert_has_a_description_and_a_runbook_section():
     headings = re.findall(r"^### (\w+)\n\n[^*#]+\n\n\*\*Do:\*\* ", page, re.MULTILINE)
 
     assert NAMES == headings
-    assert re.findall(r"runbook_url: (\S+)", ALERTS) == [f"docs/monitoring.md#{name.lower()}" for name in NAMES]
+    assert re.findall(r"runbook: (\S+)", ALERTS) == [f"docs/monitoring.md#{name.lower()}" for name in NAMES]
+    # Tools show `runbook_url` as a link, and the manual has no public address.
+    assert "runbook_url" not in ALERTS
     for said in ("severity: (critical|warning)", "summary: .", "description: ."):
         assert len(re.findall(said, ALERTS)) == len(NAMES), said
 
