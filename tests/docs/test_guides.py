@@ -119,3 +119,13 @@ def test_the_windows_quickstart_teaches_a_ttl_and_a_receipt():
 
     for path, field in (("/lock/acquire", "ttl"), ("/queue/ack", "receipt")):
         assert {True} == {field in line for line in lines if path in line}, path
+
+
+def test_powershell_examples_have_the_options_that_version_5_needs():
+    """Without them, it sends Latin-1, and parses a response with Internet Explorer."""
+    pages = ["../README.md", *(path.name for path in ROOT.glob("docs/*.md"))]
+    script = "".join(block for page in pages for block in code_blocks(page, "powershell"))
+    commands = script.replace("`\n", "").splitlines()
+
+    for used, needed in (("-ContentType", "charset=utf-8"), ("Invoke-WebRequest", "-UseBasicParsing")):
+        assert [] == [command for command in commands if used in command and needed not in command]
