@@ -16,6 +16,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: Its groups keep working while a majority of their nodes is up.
           runbook: docs/monitoring.md#mufakatnodedown
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeDown"
 
       # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
       - alert: MufakatNotWatched
@@ -26,6 +27,7 @@ groups:
           summary: Prometheus scrapes no Mufakat node
           description: No other Mufakat alert can fire.
           runbook: docs/monitoring.md#mufakatnotwatched
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatNotWatched"
 
       # A group whose nodes are all down reports no metrics. The rule therefore remembers a group for one day, as long
       # as one of its nodes is still a scrape target.
@@ -40,6 +42,7 @@ groups:
           summary: The group {{ $labels.group }} has no leader
           description: It refuses all writes and all consistent reads.
           runbook: docs/monitoring.md#mufakatnoleader
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatNoLeader"
 
       - alert: MufakatNodeWithoutLeader
         expr: |
@@ -52,6 +55,7 @@ groups:
           summary: "{{ $labels.instance }} cannot reach the leader of the group {{ $labels.group }}"
           description: Other nodes can. This node refuses its clients.
           runbook: docs/monitoring.md#mufakatnodewithoutleader
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeWithoutLeader"
 
       # A rolling restart of five nodes changes the leader at most five times. The counter also rises if a node finds
       # the same leader again, but the term does not.
@@ -65,6 +69,7 @@ groups:
           summary: The group {{ $labels.group }} changes its leader often
           description: "{{ $value | printf \"%.0f\" }} times in 15 minutes. Writes wait during each change."
           runbook: docs/monitoring.md#mufakatleaderchanges
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatLeaderChanges"
 
       - alert: MufakatGroupDamaged
         expr: mufakat_group_refused == 1
@@ -73,6 +78,7 @@ groups:
           summary: "{{ $labels.instance }} has damaged data for the group {{ $labels.group }}"
           description: The group has one replica less until the node is repaired.
           runbook: docs/monitoring.md#mufakatgroupdamaged
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatGroupDamaged"
 
       - alert: MufakatReleaseTooOld
         expr: mufakat_group_too_new == 1
@@ -81,6 +87,7 @@ groups:
           summary: "{{ $labels.instance }} runs a release that is too old for its data of {{ $labels.group }}"
           description: The group has one replica less until the node is upgraded. The data needs no repair.
           runbook: docs/monitoring.md#mufakatreleasetooold
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatReleaseTooOld"
 
   - name: mufakat-replication
     rules:
@@ -94,6 +101,7 @@ groups:
           summary: "{{ $labels.peer }} does not keep up with the group {{ $labels.group }}"
           description: It is {{ $value }} entries behind the leader, so it is not a full replica.
           runbook: docs/monitoring.md#mufakatfollowerbehind
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatFollowerBehind"
 
       - alert: MufakatApplyBehind
         expr: mufakat_apply_lag_entries > 10000
@@ -103,6 +111,7 @@ groups:
           summary: "{{ $labels.instance }} is slow to apply the log of the group {{ $labels.group }}"
           description: "{{ $value }} committed entries are not yet applied. Its clients wait."
           runbook: docs/monitoring.md#mufakatapplybehind
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatApplyBehind"
 
       # Peers that are down are excluded, because they have their own alert.
       - alert: MufakatPeerUnreachable
@@ -115,6 +124,7 @@ groups:
           summary: "{{ $labels.instance }} has no connection to {{ $labels.peer }}"
           description: Another node is connected, so check the network between these two.
           runbook: docs/monitoring.md#mufakatpeerunreachable
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatPeerUnreachable"
 
       - alert: MufakatStalls
         expr: increase(mufakat_stalls_total[15m]) >= 3
@@ -123,6 +133,7 @@ groups:
           summary: "{{ $labels.instance }} stalls repeatedly"
           description: "It paused {{ $value | printf \"%.0f\" }} times for over 0.2 s in 15 minutes. Requests waited."
           runbook: docs/monitoring.md#mufakatstalls
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatStalls"
 
       # A CPU limit causes many pauses that are too short for a stall.
       # `for` is longer than the range, so one long pause does not fire the alert.
@@ -134,6 +145,7 @@ groups:
           summary: "{{ $labels.instance }} or its host is overloaded"
           description: "It is paused for {{ $value | humanizePercentage }} of the time. Requests are slow."
           runbook: docs/monitoring.md#mufakatoverloaded
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatOverloaded"
 
   - name: mufakat-disks
     rules:
@@ -144,6 +156,7 @@ groups:
           summary: The disk of {{ $labels.instance }} is full
           description: The node refuses writes until space is freed.
           runbook: docs/monitoring.md#mufakatdiskfull
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskFull"
 
       # The prediction needs an hour of samples. A few seconds of writes, extended to a day, would fill any disk.
       - alert: MufakatDiskFilling
@@ -156,6 +169,7 @@ groups:
           summary: The disk of {{ $labels.instance }} will be full within a day
           description: This is predicted from its free space in the last six hours.
           runbook: docs/monitoring.md#mufakatdiskfilling
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskFilling"
 
       # The threshold is half of the minimum election timeout.
       - alert: MufakatFsyncSlow
@@ -167,6 +181,7 @@ groups:
           summary: The disk of {{ $labels.instance }} is slow
           description: "1% of fsyncs take {{ $value | humanizeDuration }} or more. Writes wait for them."
           runbook: docs/monitoring.md#mufakatfsyncslow
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatFsyncSlow"
 
   - name: mufakat-clients
     rules:
@@ -183,6 +198,7 @@ groups:
           summary: Requests of {{ $labels.operation }} fail
           description: "{{ $value | humanizePercentage }} of them fail because of the cluster, not the clients."
           runbook: docs/monitoring.md#mufakatrequestsfail
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatRequestsFail"
 
       - alert: MufakatConnectionsRefused
         expr: increase(http_refused_total{listener=~"clients|redis", reason="too_many_connections"}[5m]) > 0
@@ -192,6 +208,7 @@ groups:
           summary: "{{ $labels.instance }} refuses connections"
           description: Its listener for {{ $labels.listener }} has reached the connection limit.
           runbook: docs/monitoring.md#mufakatconnectionsrefused
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatConnectionsRefused"
 
       - alert: MufakatCertificateEnds
         expr: mufakat_certificate_expires_timestamp_seconds - time() < 14 * 86400
@@ -201,6 +218,7 @@ groups:
           summary: The certificate of {{ $labels.instance }} for {{ $labels.listener }} expires soon
           description: "In {{ $value | humanizeDuration }}. After that, TLS verification of the node fails."
           runbook: docs/monitoring.md#mufakatcertificateends
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatCertificateEnds"
 
       # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
       # normal.
@@ -218,6 +236,7 @@ groups:
           summary: The group {{ $labels.group }} has used most of its limit {{ $labels.limit }}
           description: "{{ $value | humanizePercentage }} is used. At the limit, the group refuses new data."
           runbook: docs/monitoring.md#mufakatlimitnear
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatLimitNear"
 
       - alert: MufakatKeysForgotten
         expr: max by (cluster, group) (increase(mufakat_idempotency_forgotten_early_total[15m])) > 0
@@ -226,6 +245,7 @@ groups:
           summary: The group {{ $labels.group }} forgets idempotency keys early
           description: A retry with a forgotten key is executed a second time.
           runbook: docs/monitoring.md#mufakatkeysforgotten
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatKeysForgotten"
 
       - alert: MufakatPermanentKeysEvicted
         expr: max by (cluster) (increase(cache_permanent_evicted_total[15m])) > 0
@@ -234,6 +254,7 @@ groups:
           summary: The full cache evicts Redis strings that have no expiry
           description: An application may lose counters or other data that it expects to stay.
           runbook: docs/monitoring.md#mufakatpermanentkeysevicted
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatPermanentKeysEvicted"
 
   - name: mufakat-services
     rules:
@@ -252,6 +273,7 @@ groups:
           summary: Messages of the queue {{ $labels.queue }} fail permanently
           description: Prometheus has found new dead letters in the last 15 minutes.
           runbook: docs/monitoring.md#mufakatdeadletters
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadLetters"
 
       # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
       # delivery, which `increase` therefore misses.
@@ -270,6 +292,7 @@ groups:
           summary: No consumer reads the queue {{ $labels.queue }}
           description: The oldest message has waited {{ $value | humanizeDuration }}.
           runbook: docs/monitoring.md#mufakatqueuewithoutconsumers
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueWithoutConsumers"
 
       - alert: MufakatJobRunsLong
         expr: max by (cluster, queue) (mufakat_queue_oldest_running_seconds) > 3600
@@ -278,6 +301,7 @@ groups:
           summary: A job of the queue {{ $labels.queue }} may hang
           description: It has been running for {{ $value | humanizeDuration }}.
           runbook: docs/monitoring.md#mufakatjobrunslong
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatJobRunsLong"
 
       # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old.
       - alert: MufakatScheduleBlocked
@@ -290,6 +314,7 @@ groups:
           summary: A schedule of the queue {{ $labels.queue }} skips its runs
           description: "{{ $value }} runs were skipped in an hour, because an earlier run is unfinished."
           runbook: docs/monitoring.md#mufakatscheduleblocked
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatScheduleBlocked"
 
       - alert: MufakatDeadlocks
         expr: sum by (cluster) (increase(lock_deadlocks_total[15m])) > 0
@@ -298,3 +323,4 @@ groups:
           summary: Programs wait for each other's locks
           description: "{{ $value | printf \"%.0f\" }} lock requests were refused in 15 minutes."
           runbook: docs/monitoring.md#mufakatdeadlocks
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadlocks"

@@ -32,6 +32,7 @@ services:
         printf %s "$$MUFAKAT_SCRAPE_TOKEN" > /etc/prometheus/secret/token &&
         exec /bin/prometheus --config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/prometheus
         --storage.tsdb.retention.time=15d --storage.tsdb.retention.size=2GB
+        --web.external-url=http://127.0.0.1:${MUFAKAT_PORT_PROMETHEUS:-9090}
     ports:
       - "127.0.0.1:${MUFAKAT_PORT_PROMETHEUS:-9090}:9090"
     tmpfs:

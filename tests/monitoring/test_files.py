@@ -104,8 +104,7 @@ def test_each_alert_has_a_description_and_a_runbook_section():
 
     assert NAMES == headings
     assert re.findall(r"runbook: (\S+)", ALERTS) == [f"docs/monitoring.md#{name.lower()}" for name in NAMES]
-    # Tools show `runbook_url` as a link, and the manual has no public address.
-    assert "runbook_url" not in ALERTS
+    assert re.findall(r'runbook_url: "{{ \$externalURL }}/alerts\?search=(\w+)"', ALERTS) == NAMES
     for said in ("severity: (critical|warning)", "summary: .", "description: ."):
         assert len(re.findall(said, ALERTS)) == len(NAMES), said
 
