@@ -210,9 +210,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
             event = f"data is {damage.fault}: this node takes no part in the group"
             logger.critical(event, group=group, problem=damage.problem, advice=damage.advice)
     # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses them.
-    await context.cluster.maybe_keep()
-    if path := settings.cluster_id_file:
-        context.shared_cluster_id = await asyncio.to_thread(share_cluster_id, Path(path), context.cluster.id)
+    await _save_cluster_id(context)
     context.nodes = nodes
     prometheus.watch_host(context)
     prometheus.watch_pauses(context)
@@ -290,6 +288,12 @@ async def _cluster(context: NodeContext) -> ClusterId:
     directory, files = Path(context.settings.data_dir), context.environment.files
     id, kept = await asyncio.to_thread(check_cluster, directory, context.settings.cluster_id, files=files)
     return ClusterId(id, is_kept=bool(kept), keep=partial(save_cluster_id, directory, files=files))
+
+
+async def _save_cluster_id(context: NodeContext) -> None:
+    await context.cluster.maybe_keep()
+    if path := context.settings.cluster_id_file:
+        context.shared_cluster_id = await asyncio.to_thread(share_cluster_id, Path(path), context.cluster.id)
 
 
 def _peers(

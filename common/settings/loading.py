@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from ..net.hosts import LOOPBACK, is_wildcard
+from ..hosts import LOOPBACK, is_wildcard
 from .config import (
     AUDIT_NAME,
     AUDIT_SUFFIX,

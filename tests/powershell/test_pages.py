@@ -56,7 +56,7 @@ def test_quickstart_prints_what_it_shows(cluster, tmp_path):
 def test_readme_example_takes_a_lock(cluster, tmp_path):
     printed = paste(blocks_in(PAGES["README.md"])[0], tmp_path, cluster)
 
-    assert re.search(r"True +\d+ +exclusive", printed), printed
+    assert re.fullmatch(r'{"ok":true,"token":\d+,"mode":"exclusive","expires_in_s":[\d.]+}\s*', printed), printed
 
 
 def test_stream_example_prints_the_greeting_and_the_response(cluster, tmp_path):

@@ -12,7 +12,7 @@ The client's address comes from its `Host` header. A false header harms only tha
 
 from collections.abc import Iterable, Mapping
 
-from mufakat_server.common.net.hosts import LOOPBACK, is_localhost, is_loopback, is_wildcard, split_authority
+from mufakat_server.common.hosts import LOOPBACK, is_localhost, is_loopback, is_wildcard, split_authority
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.parsers import Address, join_address, parse_address, parse_host
 

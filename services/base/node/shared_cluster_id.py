@@ -5,10 +5,10 @@ clients. They neither store it with their data nor compare it, so a lost or repl
 """
 
 import os
-import secrets
 from contextlib import suppress
 from pathlib import Path
 
+from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.common.settings.parsers import parse_cluster_id
 from mufakat_server.common.telemetry.logs import get_logger
 
@@ -24,7 +24,8 @@ def share_cluster_id(path: Path, known: str) -> str:
     try:
         found = _read(path)
         if not found or (known and known != found):
-            _write(path, known or secrets.token_hex(8), replaces=bool(known))
+            new = SYSTEM_RANDOM.randbytes(8).hex()
+            _write(path, path.with_name(f"{path.name}.{new}"), known or new, replaces=bool(known))
         return parse_cluster_id(_read(path))
     except (OSError, ValueError) as error:
         logger.warning("cannot use the file of the cluster id", path=str(path), error=str(error))
@@ -38,8 +39,7 @@ def _read(path: Path) -> str:
         return ""
 
 
-def _write(path: Path, id: str, *, replaces: bool) -> None:
-    temporary = path.with_name(f"{path.name}.{secrets.token_hex(8)}")
+def _write(path: Path, temporary: Path, id: str, *, replaces: bool) -> None:
     try:
         with temporary.open("w", encoding="ascii") as file:
             file.write(f"{id}\n")

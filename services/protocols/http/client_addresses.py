@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from aiohttp import hdrs
 from multidict import istr
 
-from mufakat_server.common.net.hosts import is_loopback, is_neighbour, split_authority
+from mufakat_server.common.hosts import is_loopback, is_neighbour, split_authority
 from mufakat_server.common.settings.config import Settings
 
 #: A relay's header with the client's address and its signature. The audit log shows it, so it must be genuine.

@@ -9,7 +9,7 @@ from collections import Counter
 from dataclasses import replace
 from itertools import count
 
-from mufakat_server.common.net.hosts import is_neighbour
+from mufakat_server.common.hosts import is_neighbour
 from mufakat_server.common.net.listener import CHECK_SECONDS, Limits, Progress, check_rate, counted_address
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned

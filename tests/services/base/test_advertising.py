@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mufakat_server.common.net import hosts
+from mufakat_server.common import hosts
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.variable_names import COMPOSE_NAMES
 from mufakat_server.services.base.api.advertising import internal_site, redis_address_for, site_for
