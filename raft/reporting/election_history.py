@@ -7,6 +7,9 @@ example, a single-node group records no pre-vote.
 An election begins when this replica loses its leader, requests pre-votes, or casts a vote. It ends when an entry
 of the leader's term is known to be committed. Failed rounds and further lost leaders before that belong to the same
 election. Nothing is recorded if the old leader is back before this replica has requested pre-votes or voted.
+
+Clients can wait much longer than the election lasts. With read leases, a new leader withholds its responses until the
+leases of earlier leaders have expired (`raft.core.leases`). So a record also has the time at which writes resumed.
 """
 
 from collections import deque
@@ -14,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from ..core.raft import RaftCore
-from ..core.types import NO_NODE, NodeId, Role, Term
+from ..core.types import NO_NODE, Index, NodeId, Role, Term
 
 #: Number of elections that are kept.
 ELECTIONS_MAX = 50
@@ -34,7 +37,7 @@ class Step:
     vote           this replica voted for `node`, which may be itself
     leader_heard   the lost leader is reachable again and is still the leader
     elected        `node` became the leader
-    committed      an entry of the new term is known to be committed, so the group accepts writes again
+    committed      an entry of the new term is known to be committed
     """
 
     name: StepName
@@ -56,6 +59,8 @@ class ElectionRecord:
     silence_ms: int | None = None
     steps: list[Step] = field(default_factory=list)
     steps_left_out: int = 0
+    #: The time from which this replica could respond to writes again. It stays None if the term ends before that.
+    resumed_ms: int | None = None
 
     @property
     def term(self) -> Term:
@@ -96,6 +101,8 @@ class ElectionRecords:
         self._finished: deque[ElectionRecord] = deque(maxlen=ELECTIONS_MAX)
         #: The election in progress.
         self._open: ElectionRecord | None = None
+        #: The finished election after which writes have not resumed yet, and the commit index at its end.
+        self._resuming: tuple[ElectionRecord, Index] | None = None
         #: The most recently lost leader and its term.
         self._lost: tuple[NodeId, Term] = (NO_NODE, 0)
         self._seen = _Sample(core.state.term, core.state.vote, core.state.leader, 0, NO_NODE)
@@ -118,6 +125,8 @@ class ElectionRecords:
             self._compare(before, self._seen, now_ms)
         if self._open is not None:
             self._maybe_finish(self._open, now_ms)
+        if self._resuming is not None:
+            self._observe_writes(*self._resuming, now_ms)
 
     def _compare(self, before: _Sample, now: _Sample, now_ms: int) -> None:
         """Records the differences between two samples as steps, in causal order."""
@@ -170,4 +179,12 @@ class ElectionRecords:
         if now.leader != NO_NODE and log.term_at(log.commit_index) == now.term:
             record.add(Step("committed", now_ms, now.term, now.leader))
             self._finished.append(record)
-            self._open = None
+            self._open, self._resuming = None, (record, log.commit_index)
+
+    def _observe_writes(self, record: ElectionRecord, index: Index, now_ms: int) -> None:
+        """Records when the entry at `index` is applied and released. No later write gets its response before that."""
+        core = self._core
+        if self._state.term != record.term:
+            self._resuming = None
+        elif core.applied_index >= index and (not core.config.lease_ms or core.leases.released_index >= index):
+            record.resumed_ms, self._resuming = now_ms, None

@@ -35,6 +35,7 @@ class ToldElection(Struct):
     over: bool
     steps: list[ElectionStep]
     steps_left_out: int
+    resumed_after_ms: int | None
 
 
 class GroupElections(Struct):
@@ -47,7 +48,11 @@ class Elections(Answer, kw_only=True):
     `leader` is null while there is no leader. `previous_leader` is null if this node knew no leader before.
     `silence_ms` is the time from the previous leader's last message to the start of the election. It is null if the
     time is unknown, if this node was the leader, or after a leadership transfer. `over` is true once this node
-    knows that an entry of the new term is committed. From then on, the group accepts writes again.
+    knows that an entry of the new term is committed.
+
+    `resumed_after_ms` is the time from the start until this node could respond to writes again. It is null until then,
+    and stays null if the term ends first. The cache resumes up to one read lease after the first commit, because a
+    node that does not respond may still serve old values. Older releases do not report this field.
 
     Each of the `steps` has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`;
     `transfer` (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);
@@ -88,4 +93,5 @@ def _convert(record: ElectionRecord, now: float, now_ms: int) -> ToldElection:
         over=record.over,
         steps=[ElectionStep(step.name, step.at_ms - record.began_ms, step.term, step.node) for step in record.steps],
         steps_left_out=record.steps_left_out,
+        resumed_after_ms=None if record.resumed_ms is None else record.resumed_ms - record.began_ms,
     )

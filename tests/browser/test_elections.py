@@ -1,7 +1,9 @@
 """Tests that the page shows an election in causal order, with its true duration, where the user looks."""
 
 import json
+import os
 import re
+import signal
 import time
 from typing import Any
 
@@ -11,12 +13,14 @@ from playwright.sync_api import Page, expect
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, edit_bodies
 from tests.cluster.skewed_node import SKEW_SECONDS
-from tests.cluster.tools import Cluster, call, patched_cluster, running_cluster, wait_until
+from tests.cluster.tools import Cluster, ask, call, patched_cluster, running_cluster, wait_until
 from tests.library.election_cases import CASES, ROUND_TRIPS, START_SECONDS, impossible_steps, record
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 KILLS = 20
+#: The default of `MUFAKAT_CACHE_LEASE_MS`.
+LEASE_MS = 600
 STEP_NAMES = {"votes": "vote", "is": "elected", "follows": "elected", "commits": "committed", "learns": "committed"}
 
 #: Delays each response by up to 200 ms, plus 150 ms for each number of the node. Requests are not delayed, so even
@@ -53,11 +57,13 @@ def test_order_and_duration_do_not_depend_on_the_clock_offsets(page):
         return JSON.stringify(errors.map((error) => mergeElections(nodesOf(error), voterCount)));
     }"""
     for name, case in CASES.items():
-        for (found,) in json.loads(page.evaluate(merge, json.dumps([*case, [*case.clock_errors_ms()]]))):
+        given = json.dumps([case.records, case.voter_count, [*case.clock_errors_ms()]])
+        for (found,) in json.loads(page.evaluate(merge, given)):
             steps = [(each["at"], each["by"], each["step"], each["node"]) for each in found["steps"]]
 
             assert [] == impossible_steps(steps, case.voter_count), name
             assert ("a", "b", 100) == (found["previous"], found["leader"], round(found["to"] - found["from"])), name
+            assert case.pause_ms == (round(found["resumed"] - found["from"]) if "resumed" in found else None), name
 
 
 def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_is_set(page):
@@ -68,12 +74,20 @@ def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_i
         assert offset == clock.evaluate("(clock, times) => (clock.add(...times), clock.ms)", [*times])
 
 
-def test_vote_is_shown_after_the_candidacy_if_the_candidate_responds_slowly(page):
+@pytest.mark.parametrize(
+    ("case", "outcome", "pause"),
+    [
+        ("read lease", ", and responded to writes after 717 ms.", "717 ms"),
+        ("kill", ". No node has reported when writes resumed.", "≥ 100 ms"),
+    ],
+    ids=["this release", "older release"],
+)
+def test_order_and_pause_are_right_if_the_candidate_responds_slowly(page, case, outcome, pause):
     began = time.time()
 
     def edit(body: dict[str, Any]) -> None:
         if "now" in body:
-            told = CASES["kill"].records.get({"node2": "b", "node3": "c"}.get(body["node"], ""))
+            told = CASES[case].records.get({"node2": "b", "node3": "c"}.get(body["node"], ""))
             told = json.loads(json.dumps(told).replace('"a"', '"node1"').replace('"b"', '"node2"'))
             body["groups"] = {"lock": {"elections": [told]}} if told else {}
             body["now"] += START_SECONDS - began - (0.8 if body["node"] == "node2" else 0)
@@ -82,12 +96,13 @@ def test_vote_is_shown_after_the_candidacy_if_the_candidate_responds_slowly(page
     page.goto("/")
 
     assert [] == impossible_steps(shown_steps(page, "node2"), 3)
-    expect(page.locator("figcaption")).to_contain_text("node2 accepted writes 100 ms later")
+    expect(page.locator("figcaption")).to_contain_text(f"node2 committed its first entry 100 ms later{outcome}")
+    expect(page.locator("table.elections td.number")).to_have_text(pause)
 
 
 def test_long_election_after_a_restart_has_a_short_timeline_and_a_minimum_duration(page):
     attempts = "".join(f"{at} pre_vote node2 1, " for at in range(0, 5_000, 500))
-    told = record(None, attempts + "4510 vote node2 2, 4520 elected node2 2, 4530 committed node2 2")
+    told = record(None, attempts + "4510 vote node2 2, 4520 elected node2 2, 4530 committed node2 2", 4530)
 
     def edit(body: dict[str, Any]) -> None:
         if "now" in body:
@@ -118,15 +133,39 @@ def kill_leader(cluster: Cluster, group: str, nodes: list[str]) -> tuple[str, st
     return old, records[0]["leader"], records[0]["term"], length_ms
 
 
+def test_pause_after_the_kill_of_the_cache_leader_is_what_a_client_measures(page, site):
+    page.goto("/")
+    old = site.leader("cache")
+    port = site.port("cache2" if old == "cache1" else "cache1")
+    pid = site.backend.processes()[old].pid
+    ask(port, "/cache/put", {"key": "paused", "val": 1})
+
+    killed_s = time.monotonic()
+    os.kill(pid, signal.SIGKILL)
+    try:
+        ask(port, "/cache/delete", {"key": "paused"})
+        waited_ms = (time.monotonic() - killed_s) * 1000
+
+        takeover = page.locator(".takeover", has_text="Cache")
+        expect(takeover).to_contain_text(re.compile(rf"took over from {old} .* paused for \d+ ms"))
+        shown_ms = int(re.findall(r"(\d+) ms", takeover.inner_text())[0])
+        print(f"the page shows {shown_ms} ms, and the client waited {waited_ms:.0f} ms")
+        assert shown_ms > LEASE_MS
+        # A busy host delays the client too. The simulated cluster of tests/services/ checks a tight bound.
+        assert abs(shown_ms - waited_ms) < LEASE_MS / 2
+    finally:
+        site.start(old)
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("screen", [LAPTOP, PHONE], ids=["laptop", "phone"])
 def test_takeover_is_at_the_top_and_its_timeline_is_one_click_away(page, site, screen):
     page.set_viewport_size(screen)
     page.goto("/")
-    old, new, term, length_ms = kill_leader(site, "queue", ["queue1", "queue2", "queue3"])
+    old, new, term, _ = kill_leader(site, "queue", ["queue1", "queue2", "queue3"])
     try:
         takeover = page.locator(".takeover", has_text="Queues")
-        expect(takeover).to_contain_text(f"{new} took over from {old} in {length_ms} ms", timeout=10_000)
+        expect(takeover).to_contain_text(re.compile(rf"{new} took over from {old} at .* paused for \d+ ms"))
         expect(takeover).to_be_in_viewport(ratio=1)
 
         takeover.get_by_role("button", name="Show the timeline").click()

@@ -8,8 +8,11 @@ from typing import Any, NamedTuple
 START_SECONDS = 1_800_000_000
 
 
-def record(heard_ms: int | None, steps: str) -> dict[str, Any]:
-    """Returns a record of `/elections`. Each step is written as "TRUE_TIME_MS NAME NODE TERM"."""
+def record(heard_ms: int | None, steps: str, resumed_ms: int | None = None) -> dict[str, Any]:
+    """Returns a record of `/elections`. Each step is written as "TRUE_TIME_MS NAME NODE TERM".
+
+    Without `resumed_ms`, the record is from an older release.
+    """
     parsed = [(int(at), name, node, int(term)) for at, name, node, term in map(str.split, steps.split(","))]
     (began_ms, first, previous, _), (_, last, leader, term) = parsed[0], parsed[-1]
     return {
@@ -21,14 +24,17 @@ def record(heard_ms: int | None, steps: str) -> dict[str, Any]:
         "over": last == "committed",
         "steps": [{"step": name, "after_ms": at - began_ms, "node": of, "term": of_term}
                   for at, name, of, of_term in parsed],
+        **({} if resumed_ms is None else {"resumed_after_ms": resumed_ms - began_ms}),
     }  # fmt: skip
 
 
 class Case(NamedTuple):
-    """In each case, `b` accepts writes 100 ms after the last message of `a`."""
+    """In each case, `b` commits its first entry 100 ms after the last message of `a`."""
 
     records: dict[str, dict[str, Any]]
     voter_count: int = 3
+    #: The time from that message until writes resumed, if the records tell it.
+    pause_ms: int | None = None
 
     def clock_errors_ms(self) -> Iterator[dict[str, int]]:
         for errors in product((-5_000, -7, 0, 85, 3_000), repeat=len(self.records)):
@@ -38,9 +44,13 @@ class Case(NamedTuple):
 _WINNER = record(0, "30 leader_lost a 1, 60 pre_vote b 1, 70 vote b 2, 85 elected b 2, 100 committed b 2")
 _VOTER = record(0, "31 leader_lost a 1, 75 vote b 2, 90 elected b 2, 104 committed b 2")
 _KILL = {"c": _VOTER, "b": _WINNER}
+_WAITING_VOTER = {**_VOTER, "resumed_after_ms": 704 - 31}
 
 CASES = {
     "kill": Case(_KILL),
+    "read lease": Case({"c": _WAITING_VOTER, "b": {**_WINNER, "resumed_after_ms": 717 - 30}}, pause_ms=717),
+    "lease has not expired": Case({"c": _VOTER, "b": {**_WINNER, "resumed_after_ms": None}}),
+    "winner has an older release": Case({"c": _WAITING_VOTER, "b": _WINNER}, pause_ms=700),
     "equal times": Case(dict.fromkeys(
         "cb", record(0, "100 leader_lost a 1, 100 vote b 2, 100 elected b 2, 100 committed b 2"))),
     "five voters": Case({**_KILL, "d": _VOTER, "e": record(0, "9 leader_lost a 1, 95 elected b 2")}, 5),

@@ -3,11 +3,10 @@
 Each node has one lane:
 
     node1  ██████
-    node2  ──────────────····▒▒████
+    node2  ──────────────····▒▒▓▓██
     node3  ──────────────····──────
            0 ms      200 ms    400 ms
-
-The characters mean leader (█), follower (─), no known leader (·) and candidate (▒).
+           █ leader  ▓ writes wait  ▒ candidate  ─ follower  · no leader
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,6 +34,9 @@ class LaneStyle(NamedTuple):
 
 LEADER, FOLLOWER = LaneStyle("█", "green"), LaneStyle("─", "blue")
 CANDIDATE, LOST, DOWN = LaneStyle("▒", "yellow"), LaneStyle("·", "red"), LaneStyle(" ", "")
+#: A leader that does not respond to writes yet.
+WAITING = LaneStyle("▓", "cyan")
+LEGEND = {LEADER: "leader", WAITING: "writes wait", CANDIDATE: "candidate", FOLLOWER: "follower", LOST: "no leader"}
 
 
 def after(step: Step) -> LaneStyle:
@@ -46,8 +48,9 @@ def after(step: Step) -> LaneStyle:
         "pre_vote": CANDIDATE,
         "vote": CANDIDATE if is_itself else LOST,
         "leader_heard": FOLLOWER,
-        "elected": LEADER if is_itself else FOLLOWER,
-        "committed": LEADER if is_itself else FOLLOWER,
+        "elected": WAITING if is_itself else FOLLOWER,
+        "committed": WAITING if is_itself else FOLLOWER,
+        "resumed": LEADER,
     }
     return looks.get(step.name, LOST)
 
@@ -61,18 +64,23 @@ def describe(step: Step) -> str:
         "vote": f"{by} becomes a candidate" if by == of else f"{by} votes for {of}",
         "leader_heard": f"{by} regains contact with {of}",
         "elected": f"{by} is elected" if by == of else f"{by} follows {of}",
-        "committed": f"{by} accepts writes" if by == of else f"{by} sees the first commit",
+        "committed": f"{by} commits its first entry" if by == of else f"{by} sees the first commit",
+        "resumed": f"{by} responds to writes",
     }
     return sentences.get(step.name, f"{by}: {step.name}")
 
 
 def render_election(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
     """Renders a lane for each node, and at most `steps_max` steps below the lanes."""
-    shown_s = [each.at_s for each in election.steps if each.at_s <= (election.ended_s or inf) + LATE_SECONDS_MAX]
-    end_s = max([*shown_s, election.began_s + 0.001])
+    steps = election.steps
+    if election.resumed_s is not None and election.leader is not None:
+        resumed = Step(election.resumed_s, election.leader, "resumed", election.leader)
+        steps = sorted([*steps, resumed], key=lambda each: each.at_s)
+    late_s = (election.resumed_s or election.ended_s or inf) + LATE_SECONDS_MAX
+    end_s = max([*(each.at_s for each in steps if each.at_s <= late_s), election.began_s + 0.001])
     length_s = (end_s - election.began_s) * (1 + AFTER_FRACTION)
     # Leave out the steps of nodes that learned the result late.
-    steps = [step for step in election.steps if step.at_s <= election.began_s + length_s]
+    steps = [step for step in steps if step.at_s <= election.began_s + length_s]
     name_width = max(map(len, nodes), default=0)
     lanes = []
     for node in nodes:
@@ -81,11 +89,14 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
             lane.append(look.letter, look.style)
         lanes.append(lane)
     axis = Text(" " * (name_width + 2) + _axis(length_s * 1000), "dim")
+    legend = Text(" " * name_width)
+    for look, meaning in LEGEND.items():
+        legend.append(f"  {look.letter}", look.style).append(f" {meaning}", "dim")
     # If the steps do not fit, show the first and the last ones.
     ends = steps_max // 2
     shown = steps if len(steps) <= steps_max else [*steps[: steps_max - ends], *steps[len(steps) - ends :]]
     lines = [Text(visible(f"{(step.at_s - election.began_s) * 1000:=+6.0f} ms  {describe(step)}")) for step in shown]
-    return Group(*lanes, axis, *lines)
+    return Group(*lanes, axis, legend, *lines)
 
 
 def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[LaneStyle]:
@@ -101,7 +112,8 @@ def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float)
         until_s = election.began_s + length_s * (column + 1) / WIDTH
         while own and own[0].at_s <= until_s:
             look = after(own.pop(0))
-        yield look
+        # Without a report, it is unknown how long writes waited.
+        yield LEADER if look == WAITING and election.resumed_s is None else look
 
 
 def _axis(length_ms: float) -> str:

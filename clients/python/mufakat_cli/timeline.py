@@ -36,7 +36,8 @@ class Election:
 
     Attributes:
         began_s: time of the last message from the old leader. If that is unknown, the time of the first step.
-        ended_s: time at which the group accepted writes again; None if it does not accept them yet.
+        ended_s: time of the new leader's first commit; None before that.
+        resumed_s: time from which clients got responses to writes again. None if no node has reported it.
     """
 
     group: str
@@ -45,6 +46,7 @@ class Election:
     previous: str | None = None
     leader: str | None = None
     steps: list[Step] = field(default_factory=list)
+    resumed_s: float | None = None
 
     @property
     def ended_s(self) -> float | None:
@@ -110,7 +112,7 @@ def _merge(group: str, reports: Sequence[_Report], voter_count: int) -> Election
     events = _in_causal_order(events)
     ended_s = next((each.at_s for each in events if each.name == "committed"), None)
     witnesses = _witnesses(reports)
-    length_ms = _length_ms(witnesses, reports)
+    length_ms, wait_ms = _length_ms(witnesses, reports), _wait_ms(reports)
     if ended_s is None or length_ms is None:
         began_s = min(own[0].at_s - (record["silence_ms"] or 0) / 1000 for record, own in reports)
     else:
@@ -125,6 +127,7 @@ def _merge(group: str, reports: Sequence[_Report], voter_count: int) -> Election
         previous=witnesses[0].record["previous_leader"] if witnesses else None,
         leader=next((record["leader"] for record, _ in reports if record["leader"]), None),
         steps=[Step(each.at_s, each.by, each.name, each.of) for each in events],
+        resumed_s=None if ended_s is None or wait_ms is None else ended_s + wait_ms / 1000,
     )
 
 
@@ -149,6 +152,20 @@ def _length_ms(witnesses: Sequence[_Report], reports: Sequence[_Report]) -> int 
         if own[-1].name == "committed" and (record["silence_ms"] is not None or own[0].name == "transfer")
     ]
     return min((each for each in lengths if each >= least), default=None)
+
+
+def _wait_ms(reports: Sequence[_Report]) -> int | None:
+    """Returns the time from the first commit until writes resumed, or None if no node has reported it.
+
+    The winner's measurement is the best, because the other nodes learn of both events from its messages.
+    """
+    waits: dict[str, int] = {
+        own[0].by: record["resumed_after_ms"] - record["steps"][-1]["after_ms"]
+        for record, own in reports
+        if record.get("resumed_after_ms") is not None
+    }
+    winners = (waits[record["leader"]] for record, _ in reports if record["leader"] in waits)
+    return next(winners, min(waits.values(), default=None))
 
 
 def _causes_at_other_nodes(event: _Event, events: Sequence[_Event], voter_count: int) -> list[_Event]:

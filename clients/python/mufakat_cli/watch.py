@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 POLL_SECONDS = 1.0
 #: Maximum number of elections in the list below the timeline.
 LISTED_MAX = 8
-#: Number of screen lines that the headings, the time axis and the blank lines take.
-OTHER_LINES = 7
+#: Number of screen lines that the headings, the time axis, the legend and the blank lines take.
+OTHER_LINES = 8
 
 #: Colours by role or by state.
 STYLES = {"leader": "bold green", "candidate": "yellow", "unready": "yellow", "away": "red"}
@@ -100,8 +100,15 @@ def _title(election: "Election") -> str:
     from_whom = f" after {election.previous}" if election.previous else ""
     if election.ended_s is None:
         return visible(f"{election.group}, term {election.term}: an election{from_whom}")
-    took = _length(election.ended_s - election.began_s)
-    return visible(f"{election.group}, term {election.term}: {election.leader}{from_whom}, writes resumed in {took}")
+    took = _downtime(election)
+    return visible(f"{election.group}, term {election.term}: {election.leader}{from_whom}, writes paused for {took}")
+
+
+def _downtime(election: "Election") -> str:
+    """Formats how long writes paused. If no node has reported the end, the first commit gives a lower bound."""
+    if election.resumed_s is not None:
+        return _length(election.resumed_s - election.began_s)
+    return NONE if election.ended_s is None else f"at least {_length(election.ended_s - election.began_s)}"
 
 
 def _length(length_s: float) -> str:
@@ -117,7 +124,7 @@ def _list(elections: "list[Election]") -> "RenderableType":
             each.group,
             each.term,
             f"{each.previous or NONE} → {each.leader or 'no leader yet'}",
-            NONE if each.ended_s is None else _length(each.ended_s - each.began_s),
+            _downtime(each),
         )
         for each in elections
     ]

@@ -1,5 +1,6 @@
 """Tests `mufakat watch` and `mufakat top`, which combine the reports of all nodes in one live view."""
 
+import copy
 import os
 import pty
 import signal
@@ -13,6 +14,7 @@ from mufakat_cli.output import console
 from mufakat_cli.site import NoResponse
 from mufakat_cli.timeline import elections_of
 from mufakat_cli.top import figures_of
+from mufakat_cli.watch import Sample, WatchView
 from tests.library.adapters import MUFAKAT
 
 
@@ -56,12 +58,34 @@ def test_an_election_is_drawn_with_a_lane_for_each_node():
     with screen.capture() as captured:
         screen.print(render_election(election, ["a", "b", "c"], steps_max=2))
 
-    a, b, c, axis, *steps = (line.rstrip() for line in captured.get().splitlines())
+    a, b, c, axis, legend, *steps = (line.rstrip() for line in captured.get().splitlines())
 
     assert "a  █" == a
     assert ["─", "·", "▒", "█"] == list(dict.fromkeys(b[3:])) and ["─", "·"] == list(dict.fromkeys(c[3:]))
     assert axis.split()[0] == "0"
-    assert ["+   50 ms  b loses contact with a", "+  100 ms  b accepts writes"] == steps
+    assert legend.split()[:2] == ["█", "leader"]
+    assert ["+   50 ms  b loses contact with a", "+  100 ms  b commits its first entry"] == steps
+
+
+def watched(told: dict[str, Any]) -> str:
+    screen = console()
+    with screen.capture() as captured:
+        screen.print(WatchView(None).render(Sample({}, elections_of(told, OFFSETS, {"lock": 3})), 40))
+    return captured.get()
+
+
+def test_downtime_lasts_until_the_leader_responds_to_writes():
+    winner = copy.deepcopy(TOLD["b"])
+    winner["groups"]["lock"]["elections"][0]["resumed_after_ms"] = 640
+
+    shown = watched({**TOLD, "b": winner})
+
+    assert "b after a, writes paused for 690 ms" in shown and "+  690 ms  b responds to writes" in shown
+    assert shown.split()[-5:] == ["a", "→", "b", "690", "ms"]
+
+
+def test_downtime_is_a_lower_bound_if_the_nodes_have_an_older_release():
+    assert "b after a, writes paused for at least 100 ms" in watched(TOLD)
 
 
 def test_lane_of_a_restarted_node_shows_its_downtime():

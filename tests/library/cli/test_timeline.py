@@ -17,6 +17,7 @@ def test_order_and_duration_do_not_depend_on_the_clock_offsets(case):
 
         assert [] == impossible_steps(election.steps, case.voter_count), errors
         assert ("a", "b", 0.1) == (election.previous, election.leader, round(election.ended_s - election.began_s, 4))
+        assert case.pause_ms == (election.resumed_s and round((election.resumed_s - election.began_s) * 1000))
 
 
 def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_is_set():

@@ -2,6 +2,7 @@
 
 
 import pytest
+from msgspec.structs import replace
 
 from mufakat_server.raft.core.messages import RequestVote, TimeoutNow
 from mufakat_server.raft.reporting.election_history import ELECTIONS_MAX, STEPS_MAX, ElectionRecord, ElectionRecords
@@ -27,7 +28,7 @@ class RecordingReplica(Replica):
         return self.elections.records()
 
 
-def follower(**options: str) -> RecordingReplica:
+def follower(**options: str | int) -> RecordingReplica:
     """Returns a follower of b in term 1 that has committed the first entry."""
     replica = RecordingReplica(**options)
     replica.receive(append("b", 1, new=entries(1), commit=1, to=replica.id))
@@ -79,6 +80,19 @@ def test_winner_records_the_time_of_each_step(replica):
     assert [step.at_ms - asked_ms for step in record.steps] == [record.began_ms - asked_ms, 0, 2, 7, 14]
     assert (record.previous_leader, record.silence_ms, record.leader, record.term) == ("b", 3, "a", 2)
     assert record.over
+
+
+def test_writes_resume_only_with_a_release_in_the_term_of_the_election():
+    replica = follower(lease_ms=600)
+    led_by(replica, "c", 2)
+    replica.pass_ms(5)
+    led_by(replica, "b", 3)
+    assert [(True, None)] * 2 == [(record.over, record.resumed_ms) for record in replica.records]
+
+    replica.pass_ms(7)
+    replica.receive(replace(append("b", 3, (3, 3), commit=3), release=(3, ())))
+
+    assert [None, replica.now_ms] == [record.resumed_ms for record in replica.records]
 
 
 def test_failed_rounds_are_steps_of_the_same_election(replica):

@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from mufakat_server.raft.reporting.election_history import ElectionRecord, Step
 from mufakat_server.services.operations import elections
 from mufakat_server.services.operations.groups import GroupQuery
@@ -10,11 +12,11 @@ from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.services.operations.test_history import ask
 
 
-def told(world: World, node: str) -> list[dict[str, Any]]:
-    """Returns the elections of the `lock` group that this node reports."""
-    answer = ask(world, "/elections?group=lock", at=node)
+def told(world: World, node: str, group: str = "lock") -> list[dict[str, Any]]:
+    """Returns the elections of a group that this node reports."""
+    answer = ask(world, f"/elections?group={group}", at=node)
     assert (answer["ok"], answer["node"]) == (True, node)
-    return answer["groups"]["lock"]["elections"]
+    return answer["groups"][group]["elections"]
 
 
 def test_surviving_nodes_report_the_election_after_the_leader_is_killed():
@@ -36,6 +38,27 @@ def test_surviving_nodes_report_the_election_after_the_leader_is_killed():
     assert 0 < winner["steps"][-1]["after_ms"] < 1_000
 
 
+@pytest.mark.parametrize(
+    ("group", "path", "body", "waits_for_lease"),
+    [("lock", "/lock/acquire", {"client_id": "me"}, False), ("cache", "/cache/put", {"val": 1}, True)],
+    ids=["lock", "cache"],
+)
+def test_writes_resume_when_a_waiting_client_gets_its_response(group, path, body, waits_for_lease):
+    with mufakat_world(seed=5, groups=(group,)) as world:
+        leader = world.leader(group)
+        left = [name for name in world.nodes if name != leader.name]
+        leader.kill()
+        world.until(lambda: world.leader(group) is not None, 10, "a leader is elected")
+
+        assert ask(world, path, at=left[0], key="k", **body)["ok"]
+        responded_at = ask(world, "/elections", at=left[0])["now"]
+        election = told(world, left[0], group)[-1]
+
+    resumed_ms, committed_ms = election["resumed_after_ms"], election["steps"][-1]["after_ms"]
+    assert 0 <= responded_at - (election["began_at"] + resumed_ms / 1000) < 0.05
+    assert resumed_ms - committed_ms > 500 if waits_for_lease else resumed_ms == committed_ms
+
+
 async def test_monotonic_times_are_reported_as_wall_clock_times():
     record = ElectionRecord(90_000, "node1", 25)
     record.add(Step("leader_lost", 90_000, 4, "node1"))
@@ -53,4 +76,5 @@ async def test_monotonic_times_are_reported_as_wall_clock_times():
     assert (answer.now, list(answer.groups)) == (1_700_000_000.5, ["lock"])
     (election,) = answer.groups["lock"].elections
     assert (election.began_at, election.leader, election.over) == (1_699_999_990.5, None, False)
+    assert election.resumed_after_ms is None
     assert [(step.step, step.after_ms) for step in election.steps] == [("leader_lost", 0), ("pre_vote", 12)]

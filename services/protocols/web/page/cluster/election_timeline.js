@@ -30,6 +30,7 @@ function merge(reports, voterCount) {
   const to = steps.find(({ step }) => step === "committed")?.at;
   const witnesses = witnessesOf(reports);
   const length = lengthOf(witnesses, reports);
+  const wait = waitOf(reports);
   const from = length === null ? Math.min(...reports.map(startOf)) : to - length;
   return {
     term: reports[0].term,
@@ -38,7 +39,10 @@ function merge(reports, voterCount) {
     /** True if `from` is the previous leader's last message, and not only the first known step. */
     isMeasured: length !== null,
     from,
+    /** The first commit of the new leader. */
     to,
+    /** The time from which clients got responses to writes again. Undefined if no node has reported it. */
+    resumed: wait === null ? undefined : to + wait,
     steps: steps.map((step) => (step.at < from - EARLY_MS_MAX ? step : { ...step, at: Math.max(step.at, from) })),
   };
 }
@@ -68,6 +72,17 @@ function lengthOf(witnesses, reports) {
     .map(({ steps, silence_ms: silence }) => (silence ?? 0) + steps.at(-1).after_ms)
     .filter((length) => length >= least);
   return lengths.length ? Math.min(...lengths) : null;
+}
+
+/**
+ * Returns the time from the first commit until writes resumed, or null if no node has reported it. The winner's
+ * measurement is the best, because the other nodes learn of both events from its messages.
+ */
+function waitOf(reports) {
+  const knowing = reports.filter((each) => Number.isFinite(each.resumed_after_ms));
+  const winners = knowing.filter(({ steps, leader }) => steps[0].by === leader);
+  const waits = (winners.length ? winners : knowing).map((each) => each.resumed_after_ms - each.steps.at(-1).after_ms);
+  return waits.length ? Math.min(...waits) : null;
 }
 
 /** Returns a map from each step to the steps that must have happened before it. */

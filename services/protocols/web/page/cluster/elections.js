@@ -20,13 +20,15 @@ const WORDS = {
   vote: (by, of) => (by === of ? `${by} votes for itself as candidate` : `${by} votes for ${of}`),
   leader_heard: (by, of) => `${by} hears from ${of} again`,
   elected: (by, of) => (by === of ? `${by} is elected` : `${by} follows ${of}`),
-  committed: (by, of) => (by === of ? `${by} commits the first entry of its term: writes resume` : `${by} learns of the first entry`),
+  committed: (by, of) => (by === of ? `${by} commits the first entry of its term` : `${by} learns of the first entry`),
+  resumed: (by) => `${by} responds to writes`,
 };
 /** The role of a node after each step. It selects the colour of the node's lane. */
 const AFTER = {
   leader_lost: () => "lost", transfer: () => "lost", pre_vote: () => "candidate",
   vote: (by, of) => (by === of ? "candidate" : "lost"), leader_heard: () => "follower",
-  elected: (by, of) => (by === of ? "leader" : "follower"), committed: (by, of) => (by === of ? "leader" : "follower"),
+  elected: (by, of) => (by === of ? "waiting" : "follower"), committed: (by, of) => (by === of ? "waiting" : "follower"),
+  resumed: () => "leader",
 };
 
 /** Returns the elections of all groups, newest first. */
@@ -38,7 +40,7 @@ export function electionsOf(site) {
   }).sort((a, b) => b.from - a.from);
 }
 
-/** Says who took over each group recently, and how long that took. `leaders` has the current leader of each group. */
+/** Says who took over each group recently, and how long writes paused. `leaders` has the current leader of each group. */
 export function Takeovers({ elections, leaders }) {
   const isLatest = ({ group, term }) => !elections.some((each) => each.group === group && each.term > term);
   // Only the winner knows when writes resumed, so the message waits for its report.
@@ -50,12 +52,18 @@ export function Takeovers({ elections, leaders }) {
     heading.focus();
     heading.scrollIntoView();
   };
-  return html`<div aria-live="polite">${recent.map(({ id, group, leader, previous, from, to, isMeasured }) => html`
-    <p class="summary takeover" key=${id}>
-      <span>${TITLES[group]}: <strong>${leader}</strong> ${leader === previous ? "was elected again" : `took over from ${previous}`} in ${
-        isMeasured ? "" : "at least "}<strong class="unbroken">${ms(to - from)}</strong>, at ${timeOfDay(to)}.</span>
-      <button class="link" onClick=${() => show(id)}>Show the timeline</button>
+  return html`<div aria-live="polite">${recent.map((each) => html`
+    <p class="summary takeover" key=${each.id}>
+      <span>${TITLES[each.group]}: <strong>${each.leader}</strong> ${
+        each.leader === each.previous ? "was elected again" : `took over from ${each.previous}`} at ${timeOfDay(each.to)}.${
+        " "}Writes paused for <strong class="unbroken">${pauseOf(each, "at least")}</strong>.</span>
+      <button class="link" onClick=${() => show(each.id)}>Show the timeline</button>
     </p>`)}</div>`;
+}
+
+/** Returns how long writes paused. If no node has reported the start or the end, the text begins with `atLeast`. */
+function pauseOf({ from, to, resumed, isMeasured }, atLeast) {
+  return `${isMeasured && resumed ? "" : `${atLeast} `}${ms((resumed ?? to) - from)}`;
 }
 
 export function Elections({ site, elections, asked }) {
@@ -67,29 +75,30 @@ export function Elections({ site, elections, asked }) {
       <${Picture} election=${chosen} nodes=${site.of(chosen.group).map(({ id }) => id)} />
       <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table class="elections">
         <thead><tr><th scope="col">When</th><th scope="col">Group</th><th scope="col">Term</th><th scope="col">Leader</th>
-          <th scope="col" class="number">Without a leader</th></tr></thead>
+          <th scope="col" class="number">Writes paused</th></tr></thead>
         <tbody>${found.map((each) => html`<tr key=${each.id} class=${each === chosen ? "chosen" : null}>
           <td><button class="link" aria-pressed=${each === chosen}
             onClick=${() => change({ election: each.id }, { replace: true })}>${timeOfDay(each.from)}</button></td>
           <td>${TITLES[each.group]}</td><td>${count(each.term)}</td>
           <td>${each.previous ? `${each.previous} → ` : ""}<strong>${each.leader ?? "nobody yet"}</strong></td>
-          <td class="number">${each.to ? `${each.isMeasured ? "" : "≥ "}${ms(each.to - each.from)}` : "ongoing"}</td>
+          <td class="number">${each.to ? pauseOf(each, "≥") : "ongoing"}</td>
         </tr>`)}</tbody>
       </table></div>` : html`<p class="quiet">None since these nodes started.</p>`}
   </section>`;
 }
 
 function Picture({ election, nodes }) {
-  const { steps, from } = election;
-  const early = steps.filter(({ at }) => at <= (election.to ?? Infinity) + LATE_MS_MAX);
+  const { from, resumed, leader } = election;
+  const steps = [...election.steps, ...(resumed ? [{ step: "resumed", at: resumed, by: leader, node: leader }] : [])];
+  const early = steps.filter(({ at }) => at <= (resumed ?? election.to ?? Infinity) + LATE_MS_MAX).sort((a, b) => a.at - b.at);
   const end = Math.max(early.at(-1).at, from + 1);
   const to = end + (end - from) * 0.08;
   const place = (at) => `${(100 * (Math.max(at, from) - from)) / (to - from)}%`;
   const offset = (at) => `${at < from ? "−" : "+"}${ms(Math.abs(at - from))}`;
   return html`<figure>
     <figcaption>${TITLES[election.group]}, term ${count(election.term)}: ${
-      election.isMeasured ? `${election.previous} was last heard at ${timeOfDay(from, true)}` : `began at ${timeOfDay(from, true)}`}${
-      election.to ? html`; <strong>${election.leader}</strong> accepted writes ${ms(election.to - from)} later` : ""}.</figcaption>
+      election.isMeasured ? `${election.previous} was last heard at ${timeOfDay(from, true)}` : `began at ${timeOfDay(from, true)}`}.${" "}
+      <${Outcome} election=${election} /></figcaption>
     <div class="lanes" aria-hidden="true">
       ${nodes.map((id) => html`<div class="lane-name">${id}</div><div class="lane">
         ${spans(early.filter(({ by }) => by === id), id, election, to).map(({ is, begin, finish }) => html`
@@ -103,6 +112,14 @@ function Picture({ election, nodes }) {
       <span class="number">${offset(at)}</span> ${WORDS[step]?.(by, node) ?? `${by}: ${step}`}${
         until ? `, repeatedly until ${offset(until)}` : ""}</li>`)}</ol>
   </figure>`;
+}
+
+function Outcome({ election: { group, leader, from, to, resumed } }) {
+  if (!to) return null;
+  const first = html`<strong>${leader}</strong> committed its first entry ${ms(to - from)} later`;
+  if (!resumed) return html`${first}. No node has reported when writes resumed.`;
+  return html`${first}, and responded to writes after <strong class="unbroken">${ms(resumed - from)}</strong>.${
+    group === "cache" ? " A new cache leader first waits until every node has confirmed that entry, or has lost its read lease." : ""}`;
 }
 
 /** Merges the consecutive pre-votes of each node. A node without a majority repeats them for the whole outage. */
@@ -123,7 +140,9 @@ function spans(steps, id, election, to) {
   const found = [{ is: !wasThere ? "gone" : id === election.previous ? "leader" : "follower", begin: election.from }];
   for (const { step, at, node } of steps) {
     found.at(-1).finish = at;
-    found.push({ is: AFTER[step]?.(id, node) ?? "lost", begin: at });
+    const is = AFTER[step]?.(id, node) ?? "lost";
+    // Without a report, it is unknown how long writes waited.
+    found.push({ is: is === "waiting" && !election.resumed ? "leader" : is, begin: at });
   }
   found.at(-1).finish = to;
   return found;

@@ -388,7 +388,8 @@ export class Site {
   async #learnElections(node) {
     const of = Object.entries(node.status.groups);
     const now = of.map(([group, is]) => `${group} ${is.term} ${is.leader} ${is.elections}`).join();
-    const isOpen = Object.values(node.elections).some(({ elections }) => elections.at(-1)?.over === false);
+    const isOpen = Object.values(node.elections).some(
+      ({ elections }) => elections.at(-1)?.over === false || elections.at(-1)?.resumed_after_ms === null);
     if (now !== node.told || isOpen) node.clockSamplesLeft = CLOCK_SAMPLES;
     if (!node.clockSamplesLeft) return;
     try {
