@@ -183,13 +183,13 @@ def test_long_values_fit_their_columns(page):
 
     def after_restore(body: dict[str, Any]) -> None:
         if is_status(body, "queue"):
-            body["groups"]["queue"].update(commit_index=index, applied_index=99_999_999, lag=index)
+            body["groups"]["queue"].update(commit_index=index, lag=index)
             body.update(certificates={"clients": 300_000, "peers": 300_000})
 
     edit_bodies(page, after_restore)
     page.goto("/")
 
-    expect(page.get_by_title(f"{index:,}").first).to_have_text("…019,750")
+    expect(page.get_by_title(f"{index:,}").first).to_have_text("220T")
     cells = page.locator("table.nodes td.number")
     assert cells.evaluate_all("(all) => all.filter((cell) => cell.scrollWidth > cell.clientWidth).length") == 0
     page.goto("/#/admin")

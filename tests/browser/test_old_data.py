@@ -118,7 +118,7 @@ def test_killed_leader_has_old_numbers_and_is_behind_by_the_entries_that_it_lack
         ask(site.port(new), "/cache/delete", {"key": "missed"})
 
         expect(behind).to_have_text(f"≥ {last_index(new) - had}")
-        expect(row.locator("[data-name=Committed]")).to_have_css("font-style", "italic")
+        expect(row.locator("[data-name=Term]")).to_have_css("font-style", "italic")
         is_older_release = True
         expect(behind).to_have_text("\N{EN DASH}")
         for view, table in (("cluster", "Nodes of Cache"), ("admin", "All nodes"), ("cache", "Lines")):

@@ -90,10 +90,12 @@ function Group({ site, group, histories }) {
   const leading = site.nodes.get(leader);
   const lags = leading?.stream ? leading.status?.groups[group]?.peer_lags : null;
   const term = Math.max(0, ...nodes.map((node) => node.status?.groups[group]?.term ?? 0));
+  const committed = Math.max(0, ...nodes.map((node) => (node.stream && node.status?.groups[group]?.commit_index) || 0));
   return html`<section class="card" aria-labelledby="group-${group}">
     <div class="title">
       <h2 id="group-${group}">${TITLES[group]}</h2>
       <p>${leader ? html`<strong>${leader}</strong> leads in term ${count(term)}` : nodes.some((node) => node.isAsked) ? "" : "No leader"}</p>
+      ${committed ? html`<p class="committed">committed up to entry ${count(committed)}</p>` : null}
       <${Trouble} group=${group} measured=${histories[leader]} />
     </div>
     <div class="scroll" tabindex="0" role="group" aria-label="Nodes of ${TITLES[group]}">
@@ -108,17 +110,12 @@ function Group({ site, group, histories }) {
   </section>`;
 }
 
-/** The largest number that fits in a column. After a restore, indexes have 15 digits. */
+/** The largest number that fits in a column. After a restore, a node can lack a number of entries with 15 digits. */
 const FITTING_MAX = 99_999_999;
 const compact = new Intl.NumberFormat("en", { notation: "compact" });
 
-function fitted(number, shorten) {
-  return number > FITTING_MAX ? html`<span title=${count(number)}>${shorten(number)}</span>` : count(number);
-}
-
-/** The indexes of a group's nodes differ in their last digits. */
-function lastDigits(index) {
-  return `…${count(index).slice(-7)}`;
+function fitted(number) {
+  return number > FITTING_MAX ? html`<span title=${count(number)}>${compact.format(number)}</span>` : count(number);
 }
 
 /**
@@ -126,15 +123,16 @@ function lastDigits(index) {
  * It is a lower bound if the node has not responded to this leader. Older releases do not report it.
  */
 function behind(node, is, lacks) {
-  if (node.stream && is) return fitted(Math.max(is.lag, lacks ?? 0), compact.format);
-  return lacks === undefined ? "–" : html`≥ ${fitted(lacks, compact.format)}`;
+  if (node.stream && is) return fitted(Math.max(is.lag, lacks ?? 0));
+  return lacks === undefined ? "–" : html`≥ ${fitted(lacks)}`;
 }
 
-/** The columns of the node table. Each function formats a value from `is`, the node's status for the group. */
+/**
+ * The columns of the node table. Each function formats a value from `is`, the node's status for the group. Log indexes
+ * are no column: the nodes are polled at different times, so a follower would often seem to be ahead of its leader.
+ */
 const FACTS = {
   Term: (_, is) => count(is?.term),
-  Committed: (_, is) => fitted(is?.commit_index, lastDigits),
-  Applied: (_, is) => fitted(is?.applied_index, lastDigits),
   Behind: behind,
   Log: (_, is) => bytes(is?.log_bytes),
   "Disk free": (node) => bytes(node.status?.disk?.free_bytes),
