@@ -54,7 +54,7 @@ def test_data_of_a_group_without_a_majority_is_marked_on_the_screen(page, site, 
 
     kill_nodes(site.surroundings, killed)
     try:
-        expect(notice).to_contain_text("no leader with a majority")
+        expect(notice).to_contain_text(f"with a majority can be reached. Start or reconnect {', '.join(killed)}.")
         for screen in (LAPTOP, PHONE, {**PHONE, "height": 300}):
             page.set_viewport_size(screen)
             page.get_by_role("contentinfo").scroll_into_view_if_needed()

@@ -24,6 +24,10 @@ function causeOf(site, groups, late) {
   // A node without a majority still answers some requests from its own memory, so responses alone prove nothing.
   const isDown = (group) => !leaderOf(site, group) && !site.of(group).some((node) => node.isAsked);
   const down = site.groups.filter((group) => groups.includes(group) && isDown(group));
-  if (down.length) return `${down.map((group) => TITLES[group]).join(", ")}: no leader with a majority can be reached.`;
+  if (down.length) {
+    const gone = new Set(down.flatMap((group) => site.of(group)).filter(({ isGone }) => isGone).map(({ id }) => id));
+    return `${down.map((group) => TITLES[group]).join(", ")}: no leader with a majority can be reached.${
+      gone.size ? ` Start or reconnect ${[...gone].join(", ")}.` : ""}`;
+  }
   return late.length ? "An update has failed or is late." : null;
 }

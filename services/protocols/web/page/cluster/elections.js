@@ -2,6 +2,7 @@
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { TITLES } from "../connection/site.js";
+import { Legend } from "../shared/components.js";
 import { count, duration, timeOfDay } from "../shared/format.js";
 import { change } from "../shared/route.js";
 import { mergeElections } from "./election_timeline.js";
@@ -29,6 +30,11 @@ const AFTER = {
   vote: (by, of) => (by === of ? "candidate" : "lost"), leader_heard: () => "follower",
   elected: (by, of) => (by === of ? "waiting" : "follower"), committed: (by, of) => (by === of ? "waiting" : "follower"),
   resumed: () => "leader",
+};
+
+const LEGEND = {
+  leader: "leader", waiting: "leader, but writes still wait", candidate: "candidate", follower: "follower",
+  lost: "knows no leader", gone: "down, or no report", tick: "a step",
 };
 
 /** Returns the elections of all groups, newest first. */
@@ -108,6 +114,7 @@ function Picture({ election, nodes }) {
       </div>`)}
       <div></div><div class="axis">${marks((to - from) * 0.94).map((mark) => html`<span style=${{ left: place(from + mark) }}>${ms(mark)}</span>`)}</div>
     </div>
+    <${Legend} label="Legend of the timeline" meanings=${LEGEND} />
     <ol class="steps">${withoutRepeats(early).map(({ step, at, by, node, until }) => html`<li>
       <span class="number">${offset(at)}</span> ${WORDS[step]?.(by, node) ?? `${by}: ${step}`}${
         until ? `, repeatedly until ${offset(until)}` : ""}</li>`)}</ol>

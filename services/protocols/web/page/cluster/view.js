@@ -3,7 +3,7 @@
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { useHistories } from "../charts/metric_history.js";
 import { ROLES_SECONDS, TITLES } from "../connection/site.js";
-import { LastSeen, Said, Tag, Unreached } from "../shared/components.js";
+import { LastSeen, Legend, Said, Tag, Unreached } from "../shared/components.js";
 import { bytes, count, duration, plural } from "../shared/format.js";
 import { to } from "../shared/route.js";
 import { Elections, Takeovers, electionsOf } from "./elections.js";
@@ -19,13 +19,18 @@ export function Cluster({ site, asked }) {
   const warnings = new Set([...site.nodes.values()].flatMap((node) => node.status?.warnings ?? []));
   return html`
     <h1 class="unseen">Cluster</h1>
-    <${Summary} site=${site} groups=${groups} />
-    <${Overloads} site=${site} />
-    <${Takeovers} elections=${elections} leaders=${leaders} />
-    <${Unreached} site=${site} />
-    ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
-    ${[...warnings].map((text) => html`<p class="hint" key=${text}><${Said} text=${sentence(text)} /></p>`)}
-    ${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}
+    <div class="overview">
+      <div class="messages-and-legend">
+        <${Summary} site=${site} groups=${groups} />
+        <${Overloads} site=${site} />
+        <${Takeovers} elections=${elections} leaders=${leaders} />
+        <${Unreached} site=${site} />
+        ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
+        ${[...warnings].map((text) => html`<p class="hint" key=${text}><${Said} text=${sentence(text)} /></p>`)}
+        <${Legend} label="Legend of the last two minutes" meanings=${STRIP_LEGEND} />
+      </div>
+      <div>${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}</div>
+    </div>
     <${Elections} site=${site} elections=${elections} asked=${asked} />`;
 }
 
@@ -50,9 +55,9 @@ export function unreadyOf(site, group) {
 }
 
 function Summary({ site, groups }) {
-  if (!site.door) return html`<p class="summary warned" role="status">Looking for a reachable node.</p>`;
+  if (!site.door) return html`<${Banner} kind="warned" text="Looking for a reachable node." />`;
   const nodes = [...site.nodes.values()];
-  if (nodes.some((node) => node.isAsked)) return html`<p class="summary" role="status">Loading the node status.</p>`;
+  if (nodes.some((node) => node.isAsked)) return html`<${Banner} kind="" text="Loading the node status." />`;
   const gone = nodes.filter((node) => node.isGone);
   const leaderless = groups.filter((group) => !leaderOf(site, group));
   const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
@@ -68,8 +73,23 @@ function Summary({ site, groups }) {
     notReady(unready),
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
   ];
-  return html`<p class="summary ${isWell ? "well" : isBad ? "bad" : "warned"}" role="status">
-    ${said.filter(Boolean).join(" ")}</p>`;
+  return html`<${Banner} kind=${isWell ? "well" : isBad ? "bad" : "warned"} text=${said.filter(Boolean).join(" ")}
+    remedy=${remedyOf(gone[0]?.id, leaderless.length > 0)} />`;
+}
+
+function Banner({ kind, text, remedy }) {
+  return html`<div class="summary ${kind}">
+    <p role="status">${text}</p>
+    ${remedy ? html`<p class="evidence"><${Said} text=${remedy} /></p>` : null}
+  </div>`;
+}
+
+/** `gone` is the id of an unreachable node, if any. The page cannot know whether it has stopped, or how it is run. */
+function remedyOf(gone, isLeaderless) {
+  const majority = isLeaderless ? "A group elects a leader once a majority of its nodes can reach each other. " : "";
+  if (!gone) return majority && `${majority}If this lasts, check the network and the nodes' logs, or run \`mufakat doctor\`.`;
+  return `${majority}Start each stopped node the way you run it, for example with \`make start NODE=${gone}\`, \`mufakat start ${
+    gone}\` or \`docker compose start ${gone}\`. If a node is running, check its log and the network.`;
 }
 
 /** The warning of each group, as [history column, text for the count, link to the sorted list]. */
@@ -157,6 +177,10 @@ function Row({ node, group, lacks }) {
 const ROLE_WORDS = {
   leader: "leader", follower: "follower", candidate: "candidate", absent: "data unusable", gone: "unreachable",
   asked: "connecting", unknown: "not observed",
+};
+
+const STRIP_LEGEND = {
+  leader: "leader", follower: "follower", candidate: "candidate", absent: "unreachable or unusable", unknown: "not observed",
 };
 
 /** Draws a timeline of a node's roles. The right edge is the current time. */

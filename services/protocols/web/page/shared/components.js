@@ -134,6 +134,12 @@ export function Tag({ kind, children }) {
   return html`<span class="tag ${kind}">${children}</span>`;
 }
 
+/** Explains the colours of a timeline. `meanings` maps the class of each colour to its meaning. */
+export function Legend({ label, meanings }) {
+  return html`<ul class="key" aria-label=${label}>${Object.entries(meanings).map(([kind, meaning]) => html`
+    <li><span class="swatch ${kind}"></span> ${meaning}</li>`)}</ul>`;
+}
+
 /** A text field that calls `onChange` when the user pauses typing. */
 export function Search({ label, value, onChange, placeholder }) {
   const [text, setText] = useState(value ?? "");
