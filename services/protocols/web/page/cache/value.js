@@ -9,6 +9,7 @@ import { Json } from "../shared/long_text.js";
 import { Name, visible } from "../shared/names.js";
 import { change } from "../shared/route.js";
 import { Elements, FIRST_PAGE, useElements } from "./redis_collections.js";
+import { STATES } from "./states.js";
 
 /** Viewing a value does not cache it on any node. An explicit read through a node does, like a client's read. */
 export function Value({ site, asked }) {
@@ -42,7 +43,7 @@ export function Value({ site, asked }) {
   const read = (node) => act(async () => {
     const answer = await site.ask("cache.get", { key: name }, { node });
     return answer.hit ? `${node} read it from ${answer.source === "local" ? "memory" : "the log"}. Its copy is in state ${
-      answer.state} now.` : `${node}: there is no such key.`;
+      answer.state} now (${STATES[answer.state]}).` : `${node}: there is no such key.`;
   });
   const write = () => act(async () => {
     const answer = await site.ask("cache.put", { key: name, ...writtenOf(draft) });

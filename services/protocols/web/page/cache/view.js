@@ -11,6 +11,7 @@ import { change, to, withoutEmpty } from "../shared/route.js";
 import { Largest } from "./largest_keys.js";
 import { FIRST_PAGE } from "./redis_collections.js";
 import { SlowLog } from "./slowlog.js";
+import { State, StatesLegend } from "./states.js";
 import { Value } from "./value.js";
 
 const ROWS_MAX = 50;
@@ -18,9 +19,6 @@ const ROWS_MAX = 50;
 const DATABASES = Array.from({ length: 15 }, (_, index) => index + 1);
 /** A node records a sample every five seconds. */
 const MINUTE_SAMPLES = 12;
-const STATES = { M: "modified", E: "exclusive", S: "shared", I: "invalid" };
-/** Duration of the highlight on a changed cell. */
-const FLASH_MS = 1200;
 /** Interval at which changes are rendered. */
 const SHOW_MS = 150;
 /** Maps the tab name in the URL to [label, component]. */
@@ -62,7 +60,7 @@ function Grid({ site, asked }) {
   const body = withoutEmpty({ prefix: start, after: asked.after, limit: ROWS_MAX });
   const { answer, problem, at, again } = useAnswer(site, "cache.lines", body, { every: 3000 });
   const changed = useChanges(site, site.narrowed(asked.prefix ?? "").map(stored), answer?.lines, at, again);
-  const nodes = site.of("cache").map(({ id }) => id);
+  const nodes = site.of("cache");
   const lines = answer?.lines.map((line) => ({ ...line, ...changed.get(line.key) })) ?? [];
   return html`<section class="card" aria-label="Lines">
     <div class="title">
@@ -75,20 +73,19 @@ function Grid({ site, asked }) {
       ${site.narrowed(asked.prefix ?? "").map((prefix) => html`
         <a href=${to("cache", { ...asked, key: "", history: `${stored(prefix)}*` })}>History of ${
           prefix === (asked.prefix ?? "") ? "these keys" : `${prefix}*`}</a>`)}
-      <ul class="key" aria-label="Legend">${Object.entries(STATES).map(([letter, word]) => html`
-        <li><span class="mesi ${letter}">${letter}</span> ${word}</li>`)}</ul>
     </div>
+    <${StatesLegend} nodes=${nodes} />
     <${Problem} error=${problem} />
     ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " with this prefix" : ""}.</p>` : null}
     ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid">
       <thead><tr><th scope="col">Key</th><th scope="col">Type</th>
-        ${nodes.map((id) => html`<th scope="col" class="cell">${id}<${LastSeen} node=${site.nodes.get(id)} /></th>`)}
+        ${nodes.map((node) => html`<th scope="col" class="cell">${node.id}<${LastSeen} node=${node} /></th>`)}
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
         <th scope="col" class="number">TTL</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("cache", { ...asked, ...FIRST_PAGE, key: line.key, history: "" })}><${Name} of=${line.key} /></a></th>
         <td>${line.type ?? "string"}</td>
-        ${nodes.map((id) => html`<td class="cell"><${Cell} state=${line.states[id] ?? "I"} /></td>`)}
+        ${nodes.map((node) => html`<td class="cell"><${State} state=${line.states[node.id] ?? "I"} node=${node} /></td>`)}
         <td class="number">${count(line.version)}</td>
         <td class="number">${bytes(line.bytes)}</td>
         <td class="number">${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</td>
@@ -97,20 +94,6 @@ function Grid({ site, asked }) {
     </table></div>` : null}
     <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => change({ after })} />
   </section>`;
-}
-
-/** Shows a MESI state, and highlights it briefly when it changes. */
-function Cell({ state }) {
-  const before = useRef(state);
-  const [isNew, setNew] = useState(false);
-  useEffect(() => {
-    if (before.current === state) return undefined;
-    before.current = state;
-    setNew(true);
-    const timer = setTimeout(() => setNew(false), FLASH_MS);
-    return () => clearTimeout(timer);
-  }, [state]);
-  return html`<span class="mesi ${state} ${isNew ? "new" : ""}" title=${STATES[state]}>${state}</span>`;
 }
 
 /**
