@@ -77,19 +77,19 @@ function Grid({ site, asked }) {
     <${StatesLegend} nodes=${nodes} />
     <${Problem} error=${problem} />
     ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " with this prefix" : ""}.</p>` : null}
-    ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid">
+    ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid stacked">
       <thead><tr><th scope="col">Key</th><th scope="col">Type</th>
         ${nodes.map((node) => html`<th scope="col" class="cell">${node.id}<${LastSeen} node=${node} /></th>`)}
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
         <th scope="col" class="number">TTL</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("cache", { ...asked, ...FIRST_PAGE, key: line.key, history: "" })}><${Name} of=${line.key} /></a></th>
-        <td>${line.type ?? "string"}</td>
-        ${nodes.map((node) => html`<td class="cell"><${State} state=${line.states[node.id] ?? "I"} node=${node} /></td>`)}
-        <td class="number">${count(line.version)}</td>
-        <td class="number">${bytes(line.bytes)}</td>
-        <td class="number">${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</td>
-        <td>${line.pending?.length ? `waits for ${line.pending.join(", ")}` : "none"}</td>
+        <td data-name="Type">${line.type ?? "string"}</td>
+        ${nodes.map((node) => html`<td class="cell" data-name=${node.id}><${State} state=${line.states[node.id] ?? "I"} node=${node} /></td>`)}
+        <td class="number" data-name="Version">${count(line.version)}</td>
+        <td class="number" data-name="Size">${bytes(line.bytes)}</td>
+        <td class="number" data-name="TTL">${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</td>
+        <td data-name="Invalidations">${line.pending?.length ? `waits for ${line.pending.join(", ")}` : "none"}</td>
       </tr>`)}</tbody>
     </table></div>` : null}
     <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => change({ after })} />

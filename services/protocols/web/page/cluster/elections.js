@@ -79,15 +79,15 @@ export function Elections({ site, elections, asked }) {
     <div class="title"><h2 id="elections" tabindex="-1">Elections</h2><p>as the nodes report them</p></div>
     ${found.length ? html`
       <${Picture} election=${chosen} nodes=${site.of(chosen.group).map(({ id }) => id)} />
-      <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table class="elections">
+      <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table class="elections stacked">
         <thead><tr><th scope="col">When</th><th scope="col">Group</th><th scope="col">Term</th><th scope="col">Leader</th>
           <th scope="col" class="number">Writes paused</th></tr></thead>
         <tbody>${found.map((each) => html`<tr key=${each.id} class=${each === chosen ? "chosen" : null}>
-          <td><button class="link" aria-pressed=${each === chosen}
+          <td data-name="When"><button class="link" aria-pressed=${each === chosen}
             onClick=${() => change({ election: each.id }, { replace: true })}>${timeOfDay(each.from)}</button></td>
-          <td>${TITLES[each.group]}</td><td>${count(each.term)}</td>
-          <td>${each.previous ? `${each.previous} → ` : ""}<strong>${each.leader ?? "nobody yet"}</strong></td>
-          <td class="number">${each.to ? pauseOf(each, "≥") : "ongoing"}</td>
+          <td data-name="Group">${TITLES[each.group]}</td><td data-name="Term">${count(each.term)}</td>
+          <td data-name="Leader">${each.previous ? `${each.previous} → ` : ""}<strong>${each.leader ?? "nobody yet"}</strong></td>
+          <td class="number" data-name="Writes paused">${each.to ? pauseOf(each, "≥") : "ongoing"}</td>
         </tr>`)}</tbody>
       </table></div>` : html`<p class="quiet">None since these nodes started.</p>`}
   </section>`;

@@ -40,18 +40,18 @@ function List({ site, asked }) {
     <${Problem} error=${problem} />
     ${answer && !isOld && !answer.locks.length ? html`<p class="quiet">${answer.next ? "No matches yet. Try the next page."
       : `Nobody ${asked.sort ? "waits for" : "holds"} a lock${contains ? " with a matching name" : ""}.`}</p>` : null}
-    ${answer?.locks.length || asked.sort ? html`<div class="scroll" tabindex="0" role="group" aria-label="Held locks"><table>
+    ${answer?.locks.length || asked.sort ? html`<div class="scroll" tabindex="0" role="group" aria-label="Held locks"><table class="stacked">
       <thead><tr>
         <${SortBy} by="name" asked=${asked}>Lock<//><${SortBy} by="waiting" asked=${asked}>Waiting<//>
         <th scope="col">Held by</th><th scope="col" class="number">Expires in</th><th scope="col">Mode</th>
       </tr></thead>
       <tbody>${answer?.locks.map((lock) => html`<tr key=${lock.key} class=${lock.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("locks", { ...asked, key: lock.key })}><${Name} of=${lock.key} /></a></th>
-        <td class="number">${lock.queue_length ? html`<${Tag} kind="waiting">${count(lock.queue_length)}<//>` : 0}</td>
-        <td><${Name} of=${lock.holders[0]?.owner ?? ""} />${
+        <td class="number" data-name="Waiting">${lock.queue_length ? html`<${Tag} kind="waiting">${count(lock.queue_length)}<//>` : 0}</td>
+        <td data-name="Held by"><${Name} of=${lock.holders[0]?.owner ?? ""} />${
           lock.holder_count > 1 ? html` <span class="quiet">and ${count(lock.holder_count - 1)} more</span>` : null}</td>
-        <td class="number"><${Countdown} seconds=${lock.holders[0]?.expires_in_s} at=${at} /></td>
-        <td>${lock.mode}</td>
+        <td class="number" data-name="Expires in"><${Countdown} seconds=${lock.holders[0]?.expires_in_s} at=${at} /></td>
+        <td data-name="Mode">${lock.mode}</td>
       </tr>`)}</tbody>
     </table></div>` : null}
     <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => isOld || change({ after })} />
@@ -101,12 +101,12 @@ function Lock({ site, name }) {
 function People({ title, rows, total, columns }) {
   return html`<div>
     <h3>${title}</h3>
-    ${rows.length ? html`<div class="scroll" tabindex="0" role="group" aria-label=${title}><table>
+    ${rows.length ? html`<div class="scroll" tabindex="0" role="group" aria-label=${title}><table class="stacked">
       <thead><tr><th scope="col">Owner</th><th scope="col">Mode</th><th scope="col">Via node</th>
         ${columns.map(([name]) => html`<th scope="col">${name}</th>`)}</tr></thead>
       <tbody>${rows.map((each, place) => html`<tr key=${each.token ?? `${place} ${each.owner}`}>
-        <th scope="row"><${Name} of=${each.owner} /></th><td>${each.mode}</td><td>${each.node}</td>
-        ${columns.map(([, show]) => html`<td>${show(each)}</td>`)}
+        <th scope="row"><${Name} of=${each.owner} /></th><td data-name="Mode">${each.mode}</td><td data-name="Via node">${each.node}</td>
+        ${columns.map(([name, show]) => html`<td data-name=${name}>${show(each)}</td>`)}
       </tr>`)}</tbody>
     </table></div>` : html`<p class="quiet">Nobody.</p>`}
     ${total > rows.length ? html`<p class="quiet">and ${count(total - rows.length)} more</p>` : null}

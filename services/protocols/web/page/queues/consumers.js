@@ -16,7 +16,7 @@ export function Consumers({ site, asked }) {
   return html`
     <${Problem} error=${problem} />
     ${answer && !consumers.length ? html`<p class="quiet">No messages are in flight.</p>` : null}
-    ${consumers.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Consumers"><table>
+    ${consumers.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Consumers"><table class="stacked">
       <thead><tr><th scope="col">Consumer</th><th scope="col">Message</th><th scope="col" class="number">Deliveries</th>
         <th scope="col" class="number">Running for</th><th scope="col" class="number">Times out in</th></tr></thead>
       ${consumers.map((messages) => html`<${Consumer} key=${messages[0].msg_id} asked=${asked} messages=${messages} at=${at} />`)}
@@ -30,9 +30,9 @@ function Consumer({ asked, messages, at }) {
     ${index ? null : html`<th scope="rowgroup" rowspan=${messages.length}>
       ${consumer ? html`<${Name} of=${consumer} /> <span class="quiet">via ${node}</span>` : "unnamed"}
       <div class="quiet">${plural(messages.length, "message")}</div></th>`}
-    <td class="mono"><a href=${to("queues", { ...asked, state: "in_flight", text: id, from: "" })}>${id}</a></td>
-    <td class="number">${count(deliveries)}</td>
-    <td class="number">${duration(running)}</td>
-    <td class="number"><${Countdown} seconds=${due} at=${at} /></td>
+    <td class="mono" data-name="Message"><a href=${to("queues", { ...asked, state: "in_flight", text: id, from: "" })}>${id}</a></td>
+    <td class="number" data-name="Deliveries">${count(deliveries)}</td>
+    <td class="number" data-name="Running for">${duration(running)}</td>
+    <td class="number" data-name="Times out in"><${Countdown} seconds=${due} at=${at} /></td>
   </tr>`)}</tbody>`;
 }

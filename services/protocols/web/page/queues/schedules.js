@@ -22,19 +22,19 @@ export function Schedules({ site, asked }) {
     <${Problem} error=${problem} />
     ${answer && !answer.schedules.length ? html`<p class="quiet">There are no schedules. Use ${
       html`<code>mufakat queue schedule</code>`} to create one.</p>` : null}
-    ${answer?.schedules.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Schedules"><table>
+    ${answer?.schedules.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Schedules"><table class="stacked">
       <thead><tr><th scope="col">Schedule</th><th scope="col">Queue</th><th scope="col">When</th><th scope="col">Next</th>
         <th scope="col">Last</th><th scope="col" class="number">Messages</th><th scope="col" class="number">Skipped</th>
         ${site.may("client") ? html`<td></td>` : null}</tr></thead>
       <tbody>${answer.schedules.map((each) => html`<tr key=${each.name}>
         <th scope="row"><${Name} of=${each.name} /></th>
-        <td><a href=${to("queues", { queue: each.queue })}><${Name} of=${each.queue} /></a></td>
-        <td>${each.cron ? html`<code>${each.cron}</code> <span class="quiet">${each.zone}</span>` : `every ${duration(each.every)}`}</td>
-        <td><${Moment} at=${each.next_due} /></td>
-        <td><${Moment} at=${each.last_due} />
+        <td data-name="Queue"><a href=${to("queues", { queue: each.queue })}><${Name} of=${each.queue} /></a></td>
+        <td data-name="When">${each.cron ? html`<code>${each.cron}</code> <span class="quiet">${each.zone}</span>` : `every ${duration(each.every)}`}</td>
+        <td data-name="Next"><${Moment} at=${each.next_due} /></td>
+        <td data-name="Last"><${Moment} at=${each.last_due} />
           ${OUTCOMES[each.last_outcome] ? html` <${Tag} kind="paused">${OUTCOMES[each.last_outcome]}<//>` : null}</td>
-        <td class="number">${count(each.fired_total)}</td>
-        <td class="number">${count(each.skipped_total)}</td>
+        <td class="number" data-name="Messages">${count(each.fired_total)}</td>
+        <td class="number" data-name="Skipped">${count(each.skipped_total)}</td>
         ${site.may("client") ? html`<td><${AskFirst} name="Delete" yes="Delete schedule" onYes=${() => end(each.name)}>
           <p><strong><${Name} of=${each.name} /></strong> stops sending messages. Existing messages stay.</p><//></td>` : null}
       </tr>`)}</tbody>

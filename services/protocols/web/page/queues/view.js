@@ -48,7 +48,7 @@ function List({ site, asked }) {
     <${Problem} error=${problem} />
     ${answer && !isOld && !answer.queues.length ? html`<p class="quiet">There is no queue${
       contains ? " with a matching name" : " yet. The first message creates one"}.</p>` : null}
-    ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues">
+    ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues stacked">
       <thead><tr>
         ${Object.entries(COLUMNS).map(([by, name]) => html`<${SortBy} by=${by} asked=${asked}>${name}<//>`)}
         <th scope="col" class="number">Longest job</th>
@@ -58,14 +58,14 @@ function List({ site, asked }) {
       <tbody>${answer.queues.map((each) => html`<tr key=${each.queue} class=${each.queue === asked.queue ? "chosen" : null}>
         <th scope="row"><a href=${toQueue(each.queue, OPENED[asked.sort])}><${Name} of=${each.queue} /></a>
           ${each.settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}<${Full} is=${each} /></th>
-        <td class="number"><${DeadLetters} of=${each} /></td>
-        <td class="number">${count(each.ready)}</td>
-        <td class="number">${duration(each.oldest_age_s)}</td>
-        <td class="number">${count(each.in_flight)}</td>
-        <td class="number">${count(each.delayed)}</td>
-        <td class="number">${duration(each.oldest_running_s)}</td>
-        <td class="number">${rate(rates[each.queue]?.enqueued)}</td>
-        <td class="number">${rate(rates[each.queue]?.acknowledged)}</td>
+        <td class="number" data-name="Dead letters"><${DeadLetters} of=${each} /></td>
+        <td class="number" data-name="Ready">${count(each.ready)}</td>
+        <td class="number" data-name="Oldest">${duration(each.oldest_age_s)}</td>
+        <td class="number" data-name="In flight">${count(each.in_flight)}</td>
+        <td class="number" data-name="Delayed">${count(each.delayed)}</td>
+        <td class="number" data-name="Longest job">${duration(each.oldest_running_s)}</td>
+        <td class="number" data-name="In">${rate(rates[each.queue]?.enqueued)}</td>
+        <td class="number" data-name="Done">${rate(rates[each.queue]?.acknowledged)}</td>
       </tr>`)}</tbody>
     </table></div>` : null}
     <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => isOld || change({ after })} />
