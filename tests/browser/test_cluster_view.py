@@ -59,8 +59,8 @@ def test_outage_has_a_remedy_and_no_message_pushes_a_node_off_a_laptop_screen(pa
         expect(page.locator(".takeover", has_text="Queues")).to_be_visible()
         expect(outage).to_contain_text("Cache: no leader.")
         expect(outage).to_contain_text("once a majority of its nodes can reach each other. Start each stopped node")
-        commands = ("make start NODE=", "mufakat start ", "docker compose start ")
-        expect(outage.locator("code")).to_contain_text(commands)
+        commands = ["make start NODE=cache1", "mufakat start cache1", "docker compose start cache1"]
+        expect(outage.locator("code")).to_have_text(commands)
         for shown in (outage, *(page.get_by_role("region", name=name) for name in ("Locks", "Queues", "Cache"))):
             expect(shown).to_be_in_viewport(ratio=0.99)
         check_on_all_screens(page)

@@ -73,8 +73,9 @@ function Summary({ site, groups }) {
     notReady(unready),
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
   ];
+  const urgent = leaderless.flatMap((group) => site.of(group)).find((node) => node.isGone) ?? gone[0];
   return html`<${Banner} kind=${isWell ? "well" : isBad ? "bad" : "warned"} text=${said.filter(Boolean).join(" ")}
-    remedy=${remedyOf(gone[0]?.id, leaderless.length > 0)} />`;
+    remedy=${remedyOf(urgent?.id, leaderless.length > 0)} />`;
 }
 
 function Banner({ kind, text, remedy }) {
@@ -115,7 +116,7 @@ function Group({ site, group, histories }) {
     <div class="title">
       <h2 id="group-${group}">${TITLES[group]}</h2>
       <p>${leader ? html`<strong>${leader}</strong> leads in term ${count(term)}` : nodes.some((node) => node.isAsked) ? "" : "No leader"}</p>
-      ${committed ? html`<p class="committed">committed up to entry ${count(committed)}</p>` : null}
+      ${committed ? html`<p>committed up to entry ${count(committed)}</p>` : null}
       <${Trouble} group=${group} measured=${histories[leader]} />
     </div>
     <div class="scroll" tabindex="0" role="group" aria-label="Nodes of ${TITLES[group]}">
