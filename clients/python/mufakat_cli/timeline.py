@@ -38,6 +38,7 @@ class Election:
         began_s: time of the last message from the old leader. If that is unknown, the time of the first step.
         ended_s: time of the new leader's first commit; None before that.
         resumed_s: time from which clients got responses to writes again. None if no node has reported it.
+        is_measured: True if `began_s` is the old leader's last message.
     """
 
     group: str
@@ -47,6 +48,7 @@ class Election:
     leader: str | None = None
     steps: list[Step] = field(default_factory=list)
     resumed_s: float | None = None
+    is_measured: bool = False
 
     @property
     def ended_s(self) -> float | None:
@@ -128,6 +130,7 @@ def _merge(group: str, reports: Sequence[_Report], voter_count: int) -> Election
         leader=next((record["leader"] for record, _ in reports if record["leader"]), None),
         steps=[Step(each.at_s, each.by, each.name, each.of) for each in events],
         resumed_s=None if ended_s is None or wait_ms is None else ended_s + wait_ms / 1000,
+        is_measured=length_ms is not None,
     )
 
 

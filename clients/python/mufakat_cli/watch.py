@@ -105,10 +105,11 @@ def _title(election: "Election") -> str:
 
 
 def _downtime(election: "Election") -> str:
-    """Formats how long writes paused. If no node has reported the end, the first commit gives a lower bound."""
-    if election.resumed_s is not None:
-        return _length(election.resumed_s - election.began_s)
-    return NONE if election.ended_s is None else f"at least {_length(election.ended_s - election.began_s)}"
+    """Formats how long writes paused. It is a lower bound if no node has reported the start or the end."""
+    if election.ended_s is None:
+        return NONE
+    length = _length((election.resumed_s or election.ended_s) - election.began_s)
+    return length if election.is_measured and election.resumed_s is not None else f"at least {length}"
 
 
 def _length(length_s: float) -> str:

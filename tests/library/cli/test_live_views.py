@@ -16,6 +16,7 @@ from mufakat_cli.timeline import elections_of
 from mufakat_cli.top import figures_of
 from mufakat_cli.watch import Sample, WatchView
 from tests.library.adapters import MUFAKAT
+from tests.library.election_cases import record
 
 
 def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, int, str]) -> dict[str, Any]:
@@ -82,6 +83,12 @@ def test_downtime_lasts_until_the_leader_responds_to_writes():
 
     assert "b after a, writes paused for 690 ms" in shown and "+  690 ms  b responds to writes" in shown
     assert shown.split()[-5:] == ["a", "→", "b", "690", "ms"]
+
+
+def test_downtime_is_a_lower_bound_if_no_node_heard_the_old_leader():
+    restarted = record(None, "0 vote b 2, 10 elected b 2, 20 committed b 2", resumed_ms=700)
+
+    assert "paused for at least 700 ms" in watched({"b": {"groups": {"lock": {"elections": [restarted]}}}})
 
 
 def test_downtime_is_a_lower_bound_if_the_nodes_have_an_older_release():
