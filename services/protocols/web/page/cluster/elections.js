@@ -34,7 +34,7 @@ const AFTER = {
 
 const LEGEND = {
   leader: "leader", waiting: "leader, but writes still wait", candidate: "candidate", follower: "follower",
-  lost: "knows no leader", gone: "down, or no report", tick: "a step",
+  lost: "waits for a leader", gone: "down, or no report", tick: "a step",
 };
 
 /** Returns the elections of all groups, newest first. */

@@ -181,7 +181,7 @@ const ROLE_WORDS = {
 };
 
 const STRIP_LEGEND = {
-  leader: "leader", follower: "follower", candidate: "candidate", absent: "unreachable or unusable", unknown: "not observed",
+  leader: "leader", follower: "follower", candidate: "candidate", absent: "unavailable", unknown: "not observed",
 };
 
 /** Draws a timeline of a node's roles. The right edge is the current time. */
