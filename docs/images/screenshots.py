@@ -42,7 +42,7 @@ class Picture:
 
 
 def _kill_leader(page: Page, site: Cluster) -> None:
-    kill_nodes(site.surroundings, (site.leader("queue"),))
+    kill_nodes(site.surroundings, (site.leader("cache"),))
     page.wait_for_timeout(SETTLE_MS)
     page.get_by_role("heading", name="Elections").scroll_into_view_if_needed()
     page.mouse.wheel(0, 1_000)

@@ -50,9 +50,9 @@ class Elections(Answer, kw_only=True):
     time is unknown, if this node was the leader, or after a leadership transfer. `over` is true once this node
     knows that an entry of the new term is committed.
 
-    `resumed_after_ms` is the time from the start until this node could respond to writes again. It is null until then,
-    and stays null if the term ends first. The cache resumes up to one read lease after the first commit, because a
-    node that does not respond may still serve old values. Older releases do not report this field.
+    `resumed_after_ms` is the time from the start until this node could respond to writes again. It is null until
+    then, and stays null if the term ends first. After a kill, the cache resumes about one read lease after the first
+    commit, because the missing node might still serve old values. Older releases do not report this field.
 
     Each of the `steps` has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`;
     `transfer` (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);

@@ -112,7 +112,7 @@ function Picture({ election, nodes }) {
         ${early.filter(({ by }) => by === id).map(({ step, at }) => html`
           <span class="step ${step}" style=${{ left: place(at) }}></span>`)}
       </div>`)}
-      <div></div><div class="axis">${marks((to - from) * 0.94).map((mark) => html`<span style=${{ left: place(from + mark) }}>${ms(mark)}</span>`)}</div>
+      <div></div><div class="axis">${marks((to - from) * 0.82).map((mark) => html`<span style=${{ left: place(from + mark) }}>${ms(mark)}</span>`)}</div>
     </div>
     <${Legend} label="Legend of the timeline" meanings=${LEGEND} />
     <ol class="steps">${withoutRepeats(early).map(({ step, at, by, node, until }) => html`<li>
@@ -126,7 +126,7 @@ function Outcome({ election: { group, leader, from, to, resumed } }) {
   const first = html`<strong>${leader}</strong> committed its first entry ${ms(to - from)} later`;
   if (!resumed) return html`${first}. No node has reported when writes resumed.`;
   return html`${first}, and responded to writes after <strong class="unbroken">${ms(resumed - from)}</strong>.${
-    group === "cache" ? " A new cache leader first waits until every node has confirmed that entry, or has lost its read lease." : ""}`;
+    group === "cache" ? " A new cache leader waits as long as a node might still serve old values under a read lease." : ""}`;
 }
 
 /** Merges the consecutive pre-votes of each node. A node without a majority repeats them for the whole outage. */
