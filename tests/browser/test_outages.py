@@ -14,7 +14,7 @@ from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.tools.launcher.backends.local import SERVE_COMMAND
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
 from tests.browser.tools import error_of, replace_responses
-from tests.cluster.tools import ask
+from tests.cluster.tools import ask, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -135,3 +135,28 @@ def test_documented_operation_can_be_tried_behind_a_proxy_with_a_path_prefix(pag
     expect(operation.locator(".live-responses-table")).to_contain_text('"reason": "not_held"')
     assert [url for url in asked if "/some/path/" not in url and not url.startswith("data:")] == []
     page.unroute_all()
+
+
+def test_the_page_does_not_move_to_another_cluster(page, site):
+    """Every advertised node claims another cluster id here, and the page's own node stops responding."""
+    own, opened, rejected = f":{site.port('node1')}/stream", [], []
+
+    def connect(route):
+        if own not in route.url:
+            route.on_close(lambda *_: rejected.append(route.url))
+            greeting = {"node": "stranger", "groups": [], "site": {}, "nodes": ["stranger"], "cluster": "other"}
+            route.send(json.dumps([[0, 100, greeting]]))
+        elif "?" in route.url or not opened:
+            opened.append(route)
+            route.connect_to_server()
+        else:
+            route.close()
+
+    page.route_web_socket("**/stream*", connect)
+    page.goto("/")
+    expect(page.get_by_role("rowheader", name="node2")).to_be_visible()
+
+    opened[0].close()
+
+    wait_until(lambda: page.title() and len(rejected) > 1)
+    expect(page.get_by_role("contentinfo")).to_contain_text("Served by node1")

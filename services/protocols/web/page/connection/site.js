@@ -247,6 +247,12 @@ export class Site {
       const url = this.#doors[tried % this.#doors.length];
       try {
         const [stream, greeting] = await this.#open(url);
+        // An advertised address may lead to another cluster on the browser's own machine.
+        const [ours, theirs] = [this.greeting?.cluster, greeting.cluster];
+        if (url !== this.#doors[0] && ours && theirs && ours !== theirs) {
+          stream.close();
+          throw new Lost(`${url} belongs to another cluster.`);
+        }
         this.#enter(url, stream, greeting);
         await this.#watchDoor(stream);
       } catch {
