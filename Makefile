@@ -59,23 +59,27 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # make ignores a misspelled variable, and rejects an unknown target only after it has run the others. Both
 # `make kill-leader cache` and `make kill-leader group=cache` would kill the leader of the default group.
-ON_COMMAND_LINE = $(if $(filter command line,$(origin $(1))),$(1))
-LOWER_CASE := $(strip $(foreach name,group mode n node part port_offset timeout topology,$(call ON_COMMAND_LINE,$(name))))
-$(if $(LOWER_CASE),$(error Write the variable `$(firstword $(LOWER_CASE))` in upper case))
-BARE_GROUP := $(firstword $(filter lock queue cache,$(if $(filter kill-leader scale,$(MAKECMDGOALS)),$(MAKECMDGOALS))))
-$(if $(BARE_GROUP),$(error Write GROUP=$(BARE_GROUP) instead of `$(BARE_GROUP)`))
-BARE_NODE := $(firstword $(filter-out queue cache,$(filter node% queue% cache%,$(MAKECMDGOALS))))
-NAMED_NODE := $(or $(BARE_NODE),$(if $(call ON_COMMAND_LINE,NODE),$(NODE)))
-ifneq ($(filter logs start,$(MAKECMDGOALS)),)
-$(if $(BARE_NODE),$(error Write NODE=$(BARE_NODE) instead of `$(BARE_NODE)`))
-else ifneq ($(NAMED_NODE),)
-$(if $(filter kill-leader,$(MAKECMDGOALS)),$(error `kill-leader` takes GROUP=lock|queue|cache, not a node. \
-	To kill that node, run `$(BIN)/mufakat kill $(NAMED_NODE)`))
-$(if $(filter scale,$(MAKECMDGOALS)),$(error `scale` takes GROUP=lock|queue|cache, not a node))
-$(if $(filter down,$(MAKECMDGOALS)),$(error `down` stops all nodes. To stop one, run `$(BIN)/mufakat stop $(NAMED_NODE)`))
+ON_COMMAND_LINE = $(strip $(foreach name,$(1),$(if $(filter command line,$(origin $(name))),$(name))))
+ASKED = $(filter $(1),$(MAKECMDGOALS))
+REJECT = $(if $(strip $(1)),$(error $(2)))
+LOWER_CASE := $(call ON_COMMAND_LINE,group Group mode n node Node part port_offset timeout topology)
+$(call REJECT,$(LOWER_CASE),Write the variable `$(firstword $(LOWER_CASE))` in upper case)
+$(call REJECT,$(call ON_COMMAND_LINE,GROUPS NODES),Write GROUP or NODE in the singular)
+# `lock` is also a target, but never follows these.
+TARGETS := $(filter-out lock,$(shell sed -n 's/^\.PHONY://p' Makefile))
+STRAY := $(firstword $(if $(call ASKED,kill-leader scale down start logs),$(filter-out $(TARGETS) help-%,$(MAKECMDGOALS))))
+ifneq ($(and $(call ASKED,down),$(STRAY)$(if $(filter-out down,$(MAKECMDGOALS)),,$(call ON_COMMAND_LINE,GROUP NODE))),)
+$(error `down` stops all nodes and takes no name. `$(BIN)/mufakat stop NODE` stops one)
 endif
-$(if $(and $(filter start,$(MAKECMDGOALS)),$(if $(NODE),,1)),$(error Name a node, as in `make start NODE=node1`. \
-	`make up` starts the cluster))
+$(call REJECT,$(and $(call ASKED,kill-leader scale),$(filter lock queue cache,$(STRAY))),Write GROUP=$(STRAY) instead of `$(STRAY)`)
+$(call REJECT,$(and $(call ASKED,start logs),$(STRAY)),Write NODE=$(STRAY) instead of `$(STRAY)`)
+$(call REJECT,$(STRAY),`$(STRAY)` is no target. `make help` shows the variables)
+ifneq ($(and $(call ASKED,kill-leader scale),$(call ON_COMMAND_LINE,NODE)),)
+ifeq ($(and $(call ASKED,start logs),$(call ON_COMMAND_LINE,GROUP)),)
+$(error `$(call ASKED,kill-leader scale)` takes GROUP=lock|queue|cache, not a node. `$(BIN)/mufakat kill $(NODE)` kills one)
+endif
+endif
+$(call REJECT,$(if $(NODE),,$(call ASKED,start)),Name a node: `make start NODE=node1`. `make up` starts the cluster)
 
 # These targets run `mufakat`, which then gives its advice as make commands.
 up down status logs kill-leader start scale monitoring: export _MUFAKAT_CALLER := make

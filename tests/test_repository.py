@@ -139,9 +139,14 @@ def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
         ("kill-leader cache", "Write GROUP=cache"),
         ("kill-leader group=cache", "`group` in upper case"),
         ("kill-leader NODE=cache1", "takes GROUP=lock|queue|cache, not a node"),
-        ("kill-leader cache1", "kill cache1`"),
+        ("kill-leader start NODE=cache1", "kill cache1`"),
+        ("kill-leader cache1", "`cache1` is no target"),
+        ("kill-leader locks", "`locks` is no target"),
+        ("kill-leader GROUPS=cache", "in the singular"),
+        ("scale GROUP=cache 5", "`5` is no target"),
         ("scale NODE=cache1 N=5", "not a node"),
-        ("down NODE=cache1", "stop cache1`"),
+        ("down NODE=cache1", "stops all nodes"),
+        ("down lock", "stops all nodes"),
         ("start cache1", "Write NODE=cache1"),
         ("start", "`make start NODE=node1`"),
         ("scale GROUP=cache n=5", "`n` in upper case"),
@@ -154,3 +159,8 @@ def test_a_mistyped_make_command_does_nothing(words, advice):
     assert ended.returncode == 2
     assert advice in ended.stderr
     assert "mufakat" not in ended.stdout.replace(str(ROOT), "")
+
+
+@pytest.mark.parametrize("words", ["down up", "kill-leader logs GROUP=cache NODE=cache1", "down up logs NODE=node1"])
+def test_make_commands_can_be_combined(words):
+    subprocess.run(["make", "--dry-run", *words.split()], cwd=ROOT, capture_output=True, check=True)
