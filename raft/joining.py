@@ -198,13 +198,14 @@ def _other_life(node: "RaftNode", request: JoinRequest, life: str) -> str:
     )
 
 
-def _other_owner(configuration: Configuration, request: JoinRequest) -> str:
-    """Returns the id under which the node's data directory was written, or "" if that may be the node's own id."""
-    if not configuration.incarnations:
-        # Restored data is not bound to an id yet.
-        return "" if request.node in configuration.members else " or ".join(configuration.members)
-    owners = [id for id, incarnation in configuration.incarnations if incarnation == request.incarnation]
-    return "" if request.node in owners else " or ".join(owners)
+def _wrong_id(configuration: Configuration, request: JoinRequest) -> str:
+    """Returns an error text if the node's data directory was written under another node id, or else an empty text."""
+    bound = [id for id, incarnation in configuration.incarnations if incarnation == request.incarnation]
+    # Restored data is not bound to an id yet.
+    owners = bound if configuration.incarnations else configuration.members
+    if not owners or request.node in owners:
+        return ""
+    return f"its data belongs to {' or '.join(owners)}, but this node is {request.node}; correct MUFAKAT_NODE_ID"
 
 
 def _reasons(replies: Mapping[NodeId, JoinReply], *verdicts: str) -> list[str]:
@@ -341,6 +342,8 @@ class Joining:
                 await asyncio.sleep(aligned(CHECK_SECONDS))
                 return
             if leader == node.id:
+                if wrong_id := _wrong_id(configuration, request):
+                    self._set_not_ready(wrong_id)
                 await answer(node, request, known=node.versions.known, given=given)
                 await asyncio.sleep(ASK_SECONDS)
                 return
@@ -352,9 +355,9 @@ class Joining:
         if not refusals and node.core.state.leader == NO_NODE:
             # Report a peer with another group identity or cluster id only while this node has no leader.
             refusals = _reasons(replies, OTHER_LIFE, OTHER_CLUSTER)
-        if (refusals or node.core.state.leader == NO_NODE) and (owner := _other_owner(configuration, request)):
+        if (refusals or node.core.state.leader == NO_NODE) and (wrong_id := _wrong_id(configuration, request)):
             # The other reasons would advise changing the members, although only a setting is wrong.
-            refusals = [f"its data belongs to {owner}, but this node is {node.id}; correct MUFAKAT_NODE_ID"]
+            refusals = [wrong_id]
         if refusals:
             self._set_not_ready(refusals[0])
         elif replies:

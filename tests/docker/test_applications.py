@@ -98,5 +98,6 @@ def test_programs_everywhere_reach_all_services_from_one_address(tmp_path, built
         assert found == ["http://queue1:8100/000000000000/visits", "cache2:6380"]
         inside = call_docker("exec", container_of("queue1"), "mufakat", "cache", "get", "visit", "--token", TOKEN)
         assert inside == "1\n"
+        assert LauncherContext(Home(tmp_path), ENVIRON).require_backend().host == local
     finally:
         down(context, wipe=True)

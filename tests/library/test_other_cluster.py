@@ -1,10 +1,11 @@
 """Tests that the library and the commands do not follow an advertised address into another cluster."""
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 
 import pytest
 
 import mufakat
+from mufakat._connection import other_clusters
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.errors import NoCluster
 from mufakat_cli.site import Site
@@ -78,6 +79,21 @@ async def test_running_client_follows_a_cluster_that_was_restored_with_a_new_id(
         await client.queue("jobs").send(1)
 
     assert len(queue.of("queue.push")) == 1
+
+
+@pytest.mark.parametrize(("lists_us", "sent"), [(True, 1), pytest.param(False, 0, marks=pytest.mark.long)])
+async def test_remote_groups_with_different_ids_work_if_they_list_each_other(start, monkeypatch, lists_us, sent):
+    """Releases did not compare the ids of different groups."""
+    monkeypatch.setattr(other_clusters, "_is_loopback", lambda host: False)
+    queue = await start("queue", "prod-queue")
+    first = await start("lock", "prod-lock", queue)
+    queue.site["lock"] = [f"127.0.0.1:{(first if lists_us else await start('lock', 'other')).port}"]
+
+    with nullcontext() if lists_us else pytest.raises(mufakat.Unavailable, match="leads to cluster prod-queue"):
+        async with mufakat.connect(first.address, timeout=10 if lists_us else 1) as client:
+            await client.queue("jobs").send(1)
+
+    assert len(queue.of("queue.push")) == sent
 
 
 async def test_live_view_does_not_move_to_another_cluster_when_its_node_dies(start):

@@ -16,8 +16,8 @@ from typing import Any
 from aiohttp import WSServerHandshakeError
 
 from mufakat._arguments import ssl_context_for
-from mufakat._connection.http import read_health
-from mufakat._connection.link import NodeLost, Unreachable, is_other_cluster
+from mufakat._connection.link import NodeLost, Unreachable
+from mufakat._connection.other_clusters import OtherCluster, check_cluster
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
 
@@ -88,10 +88,14 @@ class Site:
     async def is_foreign(self, address: str) -> bool:
         """Returns True if an advertised address leads to another cluster."""
         try:
-            health = await read_health(self._session, address, self._headers)
-        except Unreachable:
-            return False
-        return is_other_cluster(self._learned.get(address), health.cluster)
+            stream = await self._open(address)
+        except WSServerHandshakeError as error:
+            # A node of the same cluster would accept the token that the gateway has accepted.
+            return error.status == 401
+        except (Unreachable, NoWebSocket) as error:
+            return isinstance(error, OtherCluster)
+        await stream.close()
+        return False
 
     async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
@@ -156,9 +160,7 @@ class Site:
 
     async def _open(self, address: str) -> WebSocketLink:
         stream = await open_websocket(self._session, address, self._headers)
-        if is_other_cluster(self._learned.get(address), stream.cluster):
-            await stream.close()
-            raise Unreachable(f"{address} belongs to another cluster")
+        await check_cluster(self._session, self._headers, stream, self._learned.get(address), self._given)
         return stream
 
     async def _first_of(self, addresses: Iterable[str]) -> WebSocketLink:

@@ -1,7 +1,7 @@
 """Gives a cluster that has no configured id a random id, through a file that all its nodes share.
 
 Compose cannot generate a value, so the first node that starts creates the file. The nodes only report this id to
-clients. They neither store it with their data nor compare it, so a lost or replaced file never splits a cluster.
+clients. They neither store it with their data nor compare it, so a lost file cannot stop a group.
 """
 
 import os

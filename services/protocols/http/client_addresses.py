@@ -35,7 +35,11 @@ def authority_of(headers: Mapping[str, str], transport: BaseTransport | None, se
     authority = headers.get(AUTHORITY_HEADER, headers.get(hdrs.HOST, ""))
     if settings.site_internal and transport is not None and AUTHORITY_HEADER not in headers:
         own, peer = (transport.get_extra_info(name)[0] for name in ("sockname", "peername"))
-        if is_loopback(own) or split_authority(authority)[0] == own:
-            # The client has used an IP address of this container, which leads to no other node.
-            return settings.address_of(settings.node_id) if is_neighbour(peer, own) else ""
+        host, port = split_authority(authority)
+        is_direct = is_loopback(own) or (port == settings.client_port and not is_loopback(host))
+        # An IP address or an alias of this container leads to no other node.
+        if is_direct and is_neighbour(peer, own):
+            return settings.address_of(settings.node_id)
+        if host == own:
+            return ""
     return authority if authority.isascii() and authority.isprintable() else ""

@@ -1,5 +1,6 @@
 """The parts that both relays share. A node relays streams (`stream.relay`) and HTTP requests (`request_relay`)."""
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from ssl import SSLContext
@@ -27,6 +28,8 @@ class Relaying:
         self._count = 0
         self._settings = settings
         self._tls = tls
+        #: Set at shutdown, to end all relays.
+        self.leaving = asyncio.Event()
         #: The URL schemes to try, in order.
         self.schemes = ("http",) if tls is None else ("https", "http") if settings.tls_optional else ("https",)
 

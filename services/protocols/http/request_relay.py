@@ -104,11 +104,14 @@ class RequestRelay:
             return None
 
     async def _probe(self, session: aiohttp.ClientSession, origin: str, timeout: asyncio.Timeout) -> None:
-        """Makes `timeout` expire when the node stops responding."""
-        failures = 0
-        while failures < FAILED_PROBES_MAX:
-            await asyncio.sleep(PROBE_SECONDS)
-            failures = 0 if await self._status(session, origin) else failures + 1
+        """Makes `timeout` expire when the target node stops responding, or when this node shuts down."""
+        failures, leaving = 0, self._relaying.leaving
+        while failures < FAILED_PROBES_MAX and not leaving.is_set():
+            try:
+                async with asyncio.timeout(PROBE_SECONDS):
+                    await leaving.wait()
+            except TimeoutError:
+                failures = 0 if await self._status(session, origin) else failures + 1
         timeout.reschedule(0)
 
     async def _forward(self, session: aiohttp.ClientSession, origin: str, request: web.Request) -> web.StreamResponse:
@@ -136,7 +139,7 @@ class RequestRelay:
 
 
 def _lost(group: str, request: web.Request) -> ApiError:
-    detail = f"The node of `{group}` stopped responding to the relayed request"
+    detail = f"The relay to `{group}` ended before the response"
     if request.method == hdrs.METH_GET:
         return refused("unreachable", f"{detail}; try again.")
-    return refused("outcome_unknown", f"{detail}, which may have been executed.")
+    return refused("outcome_unknown", f"{detail}, so the request may have been executed.")

@@ -88,6 +88,8 @@ def test_addresses_of_other_deployments_are_not_changed(site):
     [
         pytest.param("127.0.0.1", "127.0.0.1", "localhost:8200", "cache1:8200", id="compose exec"),
         pytest.param("172.18.0.9", "172.18.0.5", "172.18.0.5:8200", "cache1:8200", id="container, by IP address"),
+        pytest.param("172.18.0.9", "172.18.0.5", "alias:8200", "cache1:8200", id="container, by an alias"),
+        pytest.param("192.0.2.9", "172.18.0.5", "192.0.2.5:8200", "192.0.2.5:8200", id="another machine"),
         pytest.param("172.18.0.1", "172.18.0.5", "172.18.0.5:8200", "", id="host, by the container's address"),
         pytest.param("172.18.0.1", "172.18.0.5", "127.0.0.1:9200", "127.0.0.1:9200", id="host"),
         pytest.param("172.18.0.9", "172.18.0.5", "127.0.0.1:80", "127.0.0.1:80", id="proxy in a container"),

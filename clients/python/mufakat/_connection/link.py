@@ -194,8 +194,3 @@ def deliveries_in(answer: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
     if "messages" in answer:
         return cast(Sequence[Mapping[str, Any]], answer["messages"])
     return (answer,) if answer.get("msg_id") is not None else ()
-
-
-def is_other_cluster(one: str | None, other: str | None) -> bool:
-    """Returns True if two nodes have both reported a cluster id, and the ids differ."""
-    return bool(one and other and one != other)

@@ -3,9 +3,6 @@
 The client starts with a few addresses and learns the others from the nodes. It keeps using a node until that node
 fails; a failed node is then tried last for a while. Nodes are tried in random order to spread the clients, and a
 slow connection attempt does not block the next attempt.
-
-An advertised address, such as 127.0.0.1:8100, may lead to another cluster on the client's own machine. So a learned
-node must report the same cluster id as the node that has advertised it. The user's own addresses are not checked.
 """
 
 from __future__ import annotations
@@ -21,8 +18,9 @@ from urllib.parse import urlsplit
 from aiohttp import ClientSession, WSServerHandshakeError
 
 from ..errors import Refused
-from .http import Health, HttpLink, Sessions, open_http, read_health
-from .link import OnLost, ParseFloat, Unreachable, is_other_cluster
+from .http import HttpLink, Sessions, open_http
+from .link import OnLost, ParseFloat, Unreachable
+from .other_clusters import OtherCluster, check_cluster
 from .sessions import open_polling_session, open_session
 from .websocket import NoWebSocket, WebSocketLink, open_websocket
 
@@ -56,10 +54,6 @@ class Node:
     is_given: bool = False
     #: The cluster id of the node that has last advertised this address.
     cluster: str | None = None
-
-
-class OtherCluster(Unreachable):
-    """An advertised address leads to a node of another cluster."""
 
 
 class Nodes:
@@ -222,11 +216,8 @@ class Nodes:
             session = self._session = self._session or open_session(self._trust)
             try:
                 link = await self._open_link(session, node.address)
-                try:
-                    await self._check_cluster(session, node, link.cluster)
-                except BaseException:
-                    await link.close()
-                    raise
+                given = [each.address for each in self._nodes.values() if each.is_given]
+                await check_cluster(session, self._headers, link, None if node.is_given else node.cluster, given)
             except Unreachable:
                 node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
                 raise
@@ -246,21 +237,6 @@ class Nodes:
         except WSServerHandshakeError as error:
             reason = "unauthenticated" if error.status == 401 else "forbidden"
             raise Refused(_HANDSHAKE[error.status], reason=reason) from None
-
-    async def _check_cluster(self, session: ClientSession, node: Node, reported: str | None) -> None:
-        """Raises `OtherCluster` if a learned node has reported an unexpected cluster id."""
-        expected = node.cluster
-        if node.is_given or not is_other_cluster(expected, reported):
-            return
-        # The whole cluster may have a new id, for example after a restore on new disks.
-        given = (each.address for each in self._nodes.values() if each.is_given)
-        asked = (read_health(session, address, self._headers) for address in given)
-        found = await asyncio.gather(*asked, return_exceptions=True)
-        if not any(isinstance(each, Health) and each.cluster == reported for each in found):
-            raise OtherCluster(
-                f"the advertised address {node.address} leads to cluster {reported}, not to {expected}; correct "
-                "MUFAKAT_SITE on the nodes, or give the client the addresses of all services"
-            )
 
 
 def _retrieve_exception(task: asyncio.Task[Any]) -> None:

@@ -64,7 +64,6 @@ class Relays:
         self._settings = settings
         #: Relays have their own budget. Otherwise two nodes that relay to each other could wait for each other.
         self._large_frames = ByteBudget(LARGE_REQUESTS_BYTES_MAX)
-        self._leaving = asyncio.Event()
 
     async def serve(self, request: web.Request, socket: web.WebSocketResponse, hop: Hop) -> None:
         """Prepares `socket` and relays it to the target node until either side closes.
@@ -129,7 +128,7 @@ class Relays:
         tasks = (
             asyncio.create_task(self._forward_requests(socket, other, intake), name="relay a client's frames"),
             asyncio.create_task(_forward(other, socket), name="relay a node's frames"),
-            asyncio.create_task(self._leaving.wait(), name="wait for the end of relays"),
+            asyncio.create_task(self._relaying.leaving.wait(), name="wait for the end of relays"),
         )
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -151,10 +150,6 @@ class Relays:
                 self._large_frames.release(size)
             # Otherwise an idle relay would keep its last frame in memory.
             del message
-
-    def leave(self) -> None:
-        """Ends all relayed streams. Called at shutdown."""
-        self._leaving.set()
 
 
 async def _forward(source: Any, target: Any) -> None:

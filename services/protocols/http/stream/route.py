@@ -81,6 +81,7 @@ class Streams:
         #: The open streams. A dict is used as an ordered set, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
+        self._relaying = relaying
         self._relays = Relays(relaying, settings)
         self._limits = StreamLimits(
             requests=REQUESTS_MAX,
@@ -148,8 +149,8 @@ class Streams:
         return socket
 
     async def leave(self) -> None:
-        """Closes all streams at shutdown. Stop the Raft nodes first, so that pending requests get their errors."""
-        self._relays.leave()
+        """Ends all streams and relays. Stop the Raft nodes first, so that pending requests get their errors."""
+        self._relaying.leaving.set()
         await asyncio.gather(*(each.leave() for each in self._streams))
 
     def _find(self, name: str, stream: Stream) -> Operation:

@@ -21,7 +21,7 @@ from mufakat_server.raft.storage.cluster import CLUSTER_NAME
 from mufakat_server.services.base.version import VERSION
 
 from ..errors import ClusterError, Conflict, UsageError
-from ..home import Cluster, Home
+from ..home import UP, Cluster, Home, write_file
 from ..logs.exits import SEARCHED_LINES, Exit, container_exit
 from ..redis_ports import redis_port
 from ..settings import ID_VARIABLE, SECRET_VARIABLE
@@ -55,6 +55,9 @@ TOKENS_MOUNT = "/tokens"
 
 #: Sets the Redis port inside the containers. 0 disables the port.
 CONTAINER_REDIS_VARIABLE = "MUFAKAT_CONTAINER_REDIS_PORT"
+
+#: This file in the cluster's home folder has the value of MUFAKAT_PUBLISH at the last start.
+PUBLISH_FILE = "published-address"
 
 #: Progress text for each compose command.
 PROGRESS_TEXTS = {
@@ -91,8 +94,15 @@ class DockerBackend(Backend):
         self._engine = engine
         self._project = environ.get("COMPOSE_PROJECT_NAME") or PROJECT_DEFAULT
         #: The host address on which Docker publishes the client ports.
-        self.publish = environ.get("MUFAKAT_PUBLISH") or "127.0.0.1"
+        self.publish = environ.get("MUFAKAT_PUBLISH") or self._published() or "127.0.0.1"
         self.host = "127.0.0.1" if self.publish == "0.0.0.0" else self.publish
+
+    def _published(self) -> str:
+        """Returns the address with which the running cluster was started. A new start never opens ports by itself."""
+        if self.cluster.state == UP:
+            with contextlib.suppress(FileNotFoundError):
+                return (self._home.root / PUBLISH_FILE).read_text("utf-8")
+        return ""
 
     def _compose(self, *arguments: str, profile: str = "") -> int:
         files = compose_files(self._home, self.topology, self._port_offset)
@@ -191,6 +201,7 @@ class DockerBackend(Backend):
         return bool(call_docker("run", "--rm", "--network", "none", *mounts, image, *find).strip())
 
     def start_all(self) -> None:
+        write_file(self._home.root / PUBLISH_FILE, self.publish)
         if self._compose("up", "--detach", "--no-build"):
             raise ClusterError(
                 "The containers could not be started; the lines above say why. `mufakat down` removes "

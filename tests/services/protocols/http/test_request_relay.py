@@ -101,6 +101,17 @@ async def test_disconnect_cancels_the_relayed_request(dead):
         await eventually(lambda: far.toys.withdrawn == 1)
 
 
+async def test_shutdown_answers_a_waiting_request(dead):
+    async with pair(dead) as (near, far):
+        waiting = asyncio.ensure_future(near.client.post("/relay/lock/wait", json={}))
+        await eventually(lambda: far.toys.waiting == 1)
+
+        await near.leave()
+
+        assert (await waiting).status == 504
+        await eventually(lambda: far.toys.withdrawn == 1)
+
+
 async def test_unreachable_group_is_reported_with_its_addresses(dead):
     async with toy_node(groups="queue", site=f"lock={dead}") as near:
         response = await near.client.post("/relay/lock/echo", json={})

@@ -133,11 +133,11 @@ async def test_the_target_node_checks_the_token():
 
 async def test_the_number_of_relayed_streams_is_limited(far, near):
     """Each relayed stream uses two file descriptors, and a node must not run out of them."""
-    near.client.server.app[STREAMS]._relays._relaying._count_max = 1
+    near.client.server.app[STREAMS]._relaying._count_max = 1
     socket, _ = await greeting_of(near, "/stream?node=far")
 
     with pytest.raises(WSServerHandshakeError, match=r"^429"):
         await near.client.ws_connect("/stream?node=far")
 
     await socket.close()
-    await eventually(lambda: near.client.server.app[STREAMS]._relays._relaying._count == 0)
+    await eventually(lambda: near.client.server.app[STREAMS]._relaying._count == 0)
