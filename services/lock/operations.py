@@ -88,7 +88,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     "lock.acquire",
     post("/lock/acquire", elsewhere=("/lock/lock",)),
     refuses=(*WRITE, "deadlock"),
-    example=_EXAMPLE | {"wait": 5},
+    example=_EXAMPLE | {"ttl": 60, "wait": 5},
 )
 async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted | NotKept:
     """Acquire a lock, or wait for it in order of arrival."""
@@ -109,7 +109,7 @@ async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted 
     "lock.acquire_many",
     post("/lock/acquire_many"),
     refuses=(*WRITE, "deadlock"),
-    example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "wait": 5},
+    example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "ttl": 60, "wait": 5},
 )
 async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll | NoneGranted | NotKept:
     """Acquire several locks atomically: all of them or none."""

@@ -108,7 +108,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
     post("/admin/limits"),
     refuses=WRITE,
     right="admin",
-    example={"group": "queue", "limits": {"bytes_max": 536870912, "queues_max": None}},
+    example={"group": "queue", "limits": {"bytes_max": 536870912, "idempotency_keys_max": None}},
 )
 async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     """Change limits of one group atomically."""

@@ -26,7 +26,7 @@ TRY_ALL = """async () => {
 
 def execute(page, path, body=None):
     """Tries an operation, and returns the locator of its result."""
-    operation = page.locator(".opblock", has=page.locator(f'[data-path="{path}"]'))
+    operation = page.locator(".opblock", has=page.locator(f'[data-path="{path}"]')).first
     operation.locator(".opblock-summary-control").click()
     operation.get_by_role("button", name="Try it out").click()
     if body is not None:
@@ -40,6 +40,13 @@ def test_operations_of_other_groups_can_be_tried(page):
 
     expect(execute(page, "/cache/get", {"key": "user:1"})).to_contain_text('"hit": true')
     expect(execute(page, "/queue/list")).to_contain_text('"queue": "jobs"')
+
+
+@pytest.mark.parametrize("node", ["node1", "cache1"])
+def test_example_of_an_operation_of_the_node_names_its_own_group(page, site, node):
+    page.goto(f"http://127.0.0.1:{site.port(node)}/docs")
+
+    expect(execute(page, "/admin/limits")).to_contain_text('"bytes_max"')
 
 
 def test_every_path_of_the_document_reaches_its_operation(page):

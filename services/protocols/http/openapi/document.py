@@ -3,7 +3,8 @@ It describes all groups. The paths of a group that this node does not host name 
 """
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import blake2b
 from typing import Any
 
@@ -13,7 +14,7 @@ from mufakat_server.common.json import encode
 from mufakat_server.common.net.json_bodies import JSON_CONTENT_TYPE
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.services.base.api.errors import REFUSALS, refusal_as
-from mufakat_server.services.base.api.operation import Text
+from mufakat_server.services.base.api.operation import Operation, Text
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.version import VERSION
 
@@ -44,12 +45,12 @@ _TOKEN = {
 _RELAY = {"url": f".{RELAY_PREFIX}", "description": "This node relays the request to a node of the group."}
 
 
-def document(table: Table, hosted: Collection[str] = GROUPS) -> dict[str, Any]:
+def document(table: Table, hosted: Sequence[str] = GROUPS) -> dict[str, Any]:
     responses = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
     schemas = Schemas({each.body for each in table}, {*responses, *map(refusal_as, REFUSALS)})
     paths: dict[str, Any] = {}
     for each in table:
-        for path, described in http_operations(each, schemas, table):
+        for path, described in http_operations(_with_hosted_example(each, hosted), schemas, table):
             paths.setdefault(path, {})[each.at.method.lower()] = described
             if each.group and each.group not in hosted:
                 paths[path]["servers"] = [_RELAY]
@@ -74,7 +75,14 @@ def document(table: Table, hosted: Collection[str] = GROUPS) -> dict[str, Any]:
     }
 
 
-def route(table: Table, hosted: Collection[str]) -> web.RouteDef:
+def _with_hosted_example(operation: Operation, hosted: Sequence[str]) -> Operation:
+    """An operation of the node accepts only a `group` that the node hosts, so its example must name such a group."""
+    if operation.group or operation.example.get("group", hosted[0]) in hosted:
+        return operation
+    return replace(operation, example={**operation.example, "group": hosted[0]})
+
+
+def route(table: Table, hosted: Sequence[str]) -> web.RouteDef:
     making = asyncio.Lock()
     made: list[tuple[bytes, str]] = []
 
@@ -92,7 +100,7 @@ def route(table: Table, hosted: Collection[str]) -> web.RouteDef:
     return web.get(PATH, handle)
 
 
-def _encoded(table: Table, hosted: Collection[str]) -> tuple[bytes, str]:
+def _encoded(table: Table, hosted: Sequence[str]) -> tuple[bytes, str]:
     """Returns the document as JSON, and its ETag."""
     body = encode(document(table, hosted))
     return body, blake2b(body, digest_size=16).hexdigest()

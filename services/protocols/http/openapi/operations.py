@@ -36,11 +36,15 @@ NEXT: Mapping[str, tuple[str, ...]] = {
 #: Identifier fields, which a link passes on to the next operation.
 _ID_FIELDS = ("key", "client_id", "token", "queue", "msg_id", "receipt")
 
+_ENDLESS = "The response never ends, so Swagger UI cannot show it. Run the request with `curl -N` instead."
+
 
 def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yields each HTTP path of the operation with its description. A WebSocket-only operation has none."""
     for path in operation.paths:
         described = _about(operation) | _request(operation, schemas) | _responses(operation, schemas, table)
+        if operation.events:
+            described["description"] = f"{described.get('description', '')}\n\n{_ENDLESS}".lstrip()
         if path != operation.at.path:
             described["operationId"] = path.strip("/").replace("/", ".")
             described["description"] = f"The same as `{operation.at.method} {operation.at.path}`."

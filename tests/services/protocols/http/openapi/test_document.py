@@ -124,12 +124,12 @@ def app_of(groups: str) -> web.Application:
 
 
 @pytest.mark.long
-async def test_every_node_serves_the_same_document_with_an_etag_and_without_a_token():
+async def test_every_node_describes_all_operations_with_an_etag_and_without_a_token():
     """The docs page loads the document and has no token."""
-    async with serving(app_of("lock")) as one, serving(app_of("queue,cache")) as other:
+    async with serving(app_of("lock,queue,cache")) as one, serving(app_of("queue,cache")) as other:
         first, second = await one.get("/openapi.json"), await other.get("/openapi.json")
         again = await one.get("/openapi.json", headers={"If-None-Match": first.headers["ETag"]})
 
         assert (first.status, await first.json()) == (200, described())
-        assert await second.read() == await first.read()
+        assert (await second.json())["paths"].keys() == described()["paths"].keys()
         assert (again.status, await again.read()) == (304, b"")
