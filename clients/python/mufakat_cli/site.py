@@ -89,10 +89,7 @@ class Site:
         """Returns True if an advertised address leads to another cluster."""
         try:
             stream = await self._open(address)
-        except WSServerHandshakeError as error:
-            # A node of the same cluster would accept the token that the gateway has accepted.
-            return error.status == 401
-        except (Unreachable, NoWebSocket) as error:
+        except (Unreachable, NoWebSocket, WSServerHandshakeError) as error:
             return isinstance(error, OtherCluster)
         await stream.close()
         return False

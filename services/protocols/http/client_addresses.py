@@ -34,7 +34,7 @@ def authority_of(headers: Mapping[str, str], transport: BaseTransport | None, se
     """Returns the `host:port` that the client has used (`services.base.api.advertising`), or "" if it is unknown."""
     authority = headers.get(AUTHORITY_HEADER, headers.get(hdrs.HOST, ""))
     if settings.site_internal and transport is not None and AUTHORITY_HEADER not in headers:
-        own, peer = (transport.get_extra_info(name)[0] for name in ("sockname", "peername"))
+        own, peer = ((transport.get_extra_info(name) or ("",))[0] for name in ("sockname", "peername"))
         host, port = split_authority(authority)
         is_direct = is_loopback(own) or (port == settings.client_port and not is_loopback(host))
         # An IP address or an alias of this container leads to no other node.
