@@ -51,8 +51,8 @@ class Elections(Answer, kw_only=True):
     knows that an entry of the new term is committed.
 
     `resumed_after_ms` is the time from the start until this node could respond to writes again. It is null until
-    then, and stays null if the term ends first. After a kill, the cache resumes about one read lease after the first
-    commit, because the missing node might still serve old values. Older releases do not report this field.
+    then, and stays null if the term ends first. The cache resumes about one read lease after the first commit if a
+    node is missing, because that node might still serve old values. Older releases do not report this field.
 
     Each of the `steps` has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`;
     `transfer` (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);

@@ -14,7 +14,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, edit_bodies
 from tests.cluster.skewed_node import SKEW_SECONDS
 from tests.cluster.tools import Cluster, ask, call, patched_cluster, running_cluster, wait_until
-from tests.library.election_cases import CASES, ROUND_TRIPS, START_SECONDS, impossible_steps, record
+from tests.library.election_cases import CASES, ROUND_TRIPS, START_SECONDS, TWO_KILLS, impossible_steps, record
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -64,6 +64,14 @@ def test_order_and_duration_do_not_depend_on_the_clock_offsets(page):
             assert [] == impossible_steps(steps, case.voter_count), name
             assert ("a", "b", 100) == (found["previous"], found["leader"], round(found["to"] - found["from"])), name
             assert case.pause_ms == (round(found["resumed"] - found["from"]) if "resumed" in found else None), name
+
+
+def test_pause_is_a_lower_bound_if_the_previous_leader_never_responded(page):
+    page.goto("/livez")
+    merge = """async (records) => (await import("/web/page/cluster/election_timeline.js"))
+        .mergeElections([{ id: "c", clockAhead: 0, records }], 3).map((each) => each.continuesPause)"""
+    for records, continues in TWO_KILLS:
+        assert [False, continues] == page.evaluate(merge, records)
 
 
 def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_is_set(page):

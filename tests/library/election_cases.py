@@ -51,6 +51,9 @@ CASES = {
     "read lease": Case({"c": _WAITING_VOTER, "b": {**_WINNER, "resumed_after_ms": 717 - 30}}, pause_ms=717),
     "lease has not expired": Case({"c": _VOTER, "b": {**_WINNER, "resumed_after_ms": None}}),
     "winner has an older release": Case({"c": _WAITING_VOTER, "b": _WINNER}, pause_ms=700),
+    "winner is dead, and the old leader was frozen": Case({
+        "c": _WAITING_VOTER, "b": _WINNER,
+        "a": record(None, "9000 leader_lost a 1, 9000 elected b 2, 9001 committed b 2", 9001)}, pause_ms=700),
     "equal times": Case(dict.fromkeys(
         "cb", record(0, "100 leader_lost a 1, 100 vote b 2, 100 elected b 2, 100 committed b 2"))),
     "five voters": Case({**_KILL, "d": _VOTER, "e": record(0, "9 leader_lost a 1, 95 elected b 2")}, 5),
@@ -71,6 +74,10 @@ CASES = {
         **_KILL, "d": _VOTER, "e": record(9_000, "9001 leader_lost a 1, 9002 elected b 2, 9003 committed b 2")}, 5),
     "new leader is lost later": Case({"a": record(9_000, "9030 leader_lost b 2, 9060 pre_vote a 2"), **_KILL}),
 }  # fmt: skip
+
+#: The reports of `c` about two elections in a row, and whether the second one continues the pause of the first.
+_SECOND = record(500, "530 leader_lost b 2, 570 vote c 3, 585 elected c 3, 600 committed c 3", 1_300)
+TWO_KILLS = [([_VOTER, _SECOND], True), ([{**_VOTER, "resumed_after_ms": 80}, _SECOND], False)]
 
 #: Round trips as (sent, the node's time, received), each with the offset that is estimated after it. The true offset
 #: is 5,000, until the node's clock is set before the last one.

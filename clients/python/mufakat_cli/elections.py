@@ -11,6 +11,7 @@ Each node has one lane:
 
 from collections.abc import Iterator, Sequence
 from math import inf
+from shutil import get_terminal_size
 from typing import NamedTuple
 
 from rich.console import Group
@@ -19,8 +20,8 @@ from rich.text import Text
 from .output import visible
 from .timeline import Election, Step
 
-#: Width of a lane, in columns.
-WIDTH = 60
+#: Width of a lane, in columns. A narrow terminal gets a shorter lane.
+WIDTH_MIN, WIDTH_MAX = 32, 60
 #: Time shown after the end of an election, as a fraction of its duration.
 AFTER_FRACTION = 0.08
 #: The timeline omits a node that learns the result later than this, for example after a restart.
@@ -82,13 +83,14 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
     # Leave out the steps of nodes that learned the result late.
     steps = [step for step in steps if step.at_s <= election.began_s + length_s]
     name_width = max(map(len, nodes), default=0)
+    width = max(WIDTH_MIN, min(WIDTH_MAX, get_terminal_size().columns - name_width - 2))
     lanes = []
     for node in nodes:
         lane = Text(f"{visible(node):<{name_width}}  ")
-        for look in _lane(election, node, steps, length_s):
+        for look in _lane(election, node, steps, length_s, width):
             lane.append(look.letter, look.style)
         lanes.append(lane)
-    axis = Text(" " * (name_width + 2) + _axis(length_s * 1000), "dim")
+    axis = Text(" " * (name_width + 2) + _axis(length_s * 1000, width), "dim")
     legend = Text(" " * name_width)
     for look, meaning in LEGEND.items():
         legend.append(f"  {look.letter}", look.style).append(f" {meaning}", "dim")
@@ -99,7 +101,7 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
     return Group(*lanes, axis, legend, *lines)
 
 
-def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[LaneStyle]:
+def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float, width: int) -> Iterator[LaneStyle]:
     """Yields the state of the node for each column."""
     own = [step for step in steps if step.by == node]
     # If a node was up when the election began, its first step is `leader_lost` or `transfer`. Otherwise it was down.
@@ -108,16 +110,16 @@ def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float)
     was_killed = not was_there and node == election.previous
     if was_killed:
         yield LEADER
-    for column in range(was_killed, WIDTH):
-        until_s = election.began_s + length_s * (column + 1) / WIDTH
+    for column in range(was_killed, width):
+        until_s = election.began_s + length_s * (column + 1) / width
         while own and own[0].at_s <= until_s:
             look = after(own.pop(0))
         # Without a report, it is unknown how long writes waited.
         yield LEADER if look == WAITING and election.resumed_s is None else look
 
 
-def _axis(length_ms: float) -> str:
+def _axis(length_ms: float, width: int) -> str:
     """Returns the time axis, with a label at each quarter of the width."""
-    quarter = WIDTH // 4
-    marks = (f"{length_ms * column / WIDTH:.0f} ms" for column in range(0, WIDTH, quarter))
+    quarter = width // 4
+    marks = (f"{length_ms * column / width:.0f} ms" for column in range(0, 4 * quarter, quarter))
     return "".join(f"{mark:<{quarter}}" for mark in marks)

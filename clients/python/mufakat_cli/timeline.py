@@ -7,6 +7,7 @@ rules of Raft decide the order. The duration is measured on a single node's cloc
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from .site import NodeResponses
@@ -39,6 +40,7 @@ class Election:
         ended_s: time of the new leader's first commit; None before that.
         resumed_s: time from which clients got responses to writes again. None if no node has reported it.
         is_measured: True if `began_s` is the old leader's last message.
+        continues_pause: True if the old leader may never have responded to a write, so that the pause began earlier.
     """
 
     group: str
@@ -49,6 +51,7 @@ class Election:
     steps: list[Step] = field(default_factory=list)
     resumed_s: float | None = None
     is_measured: bool = False
+    continues_pause: bool = False
 
     @property
     def ended_s(self) -> float | None:
@@ -93,7 +96,9 @@ def elections_of(
         # A node that has only lost its leader reports that leader's term, but not that term's election.
         if any(each.term == record["term"] and each.name in ("vote", "elected") for each in events):
             found.setdefault((group, record["term"]), []).append(_Report(record, events))
-    merged = (_merge(group, reports, voter_counts.get(group, len(reports))) for (group, _), reports in found.items())
+    merged = [_merge(group, found[group, term], voter_counts) for group, term in sorted(found)]
+    for before, election in pairwise(merged):
+        election.continues_pause = before.group == election.group and before.resumed_s is None
     return sorted(merged, key=lambda each: each.began_s, reverse=True)
 
 
@@ -105,7 +110,8 @@ def _records(responses: NodeResponses) -> Iterator[tuple[str, str, Mapping[str, 
                     yield by, group, each
 
 
-def _merge(group: str, reports: Sequence[_Report], voter_count: int) -> Election:
+def _merge(group: str, reports: Sequence[_Report], voter_counts: Mapping[str, int]) -> Election:
+    voter_count = voter_counts.get(group, len(reports))
     events = sorted((each for report in reports for each in report.events), key=lambda each: each.at_s)
     for _, own in reports:
         for index, event in enumerate(own):
@@ -160,12 +166,13 @@ def _length_ms(witnesses: Sequence[_Report], reports: Sequence[_Report]) -> int 
 def _wait_ms(reports: Sequence[_Report]) -> int | None:
     """Returns the time from the first commit until writes resumed, or None if no node has reported it.
 
-    The winner's measurement is the best, because the other nodes learn of both events from its messages.
+    The winner's measurement is the best, because the other nodes learn of both events from its messages. A node that
+    did not vote may have been frozen, and then learns of both at once.
     """
     waits: dict[str, int] = {
         own[0].by: record["resumed_after_ms"] - record["steps"][-1]["after_ms"]
         for record, own in reports
-        if record.get("resumed_after_ms") is not None
+        if record.get("resumed_after_ms") is not None and any(each.name == "vote" for each in own)
     }
     winners = (waits[record["leader"]] for record, _ in reports if record["leader"] in waits)
     return next(winners, min(waits.values(), default=None))

@@ -105,11 +105,12 @@ def _title(election: "Election") -> str:
 
 
 def _downtime(election: "Election") -> str:
-    """Formats how long writes paused. It is a lower bound if no node has reported the start or the end."""
+    """Formats how long writes paused. It is a lower bound if the start or the end is unknown."""
     if election.ended_s is None:
         return NONE
     length = _length((election.resumed_s or election.ended_s) - election.began_s)
-    return length if election.is_measured and election.resumed_s is not None else f"at least {length}"
+    is_exact = election.is_measured and election.resumed_s is not None and not election.continues_pause
+    return length if is_exact else f"at least {length}"
 
 
 def _length(length_s: float) -> str:

@@ -15,7 +15,10 @@ export function mergeElections(nodes, voterCount) {
     ...record,
     steps: record.steps.map((step) => ({ ...step, by: id, at: record.began_at * 1000 + clockAhead + step.after_ms })),
   })));
-  return Object.values(Object.groupBy(reports, ({ term }) => term)).map((those) => merge(those, voterCount));
+  const merged = Object.values(Object.groupBy(reports, ({ term }) => term)).map((those) => merge(those, voterCount))
+    .sort((a, b) => a.term - b.term);
+  // If the previous leader never responded to a write, the pause began before this election.
+  return merged.map((each, index) => ({ ...each, continuesPause: index > 0 && !merged[index - 1].resumed }));
 }
 
 /** A node that has only lost its leader reports that leader's term. Its record is not part of that term's election. */
@@ -76,10 +79,11 @@ function lengthOf(witnesses, reports) {
 
 /**
  * Returns the time from the first commit until writes resumed, or null if no node has reported it. The winner's
- * measurement is the best, because the other nodes learn of both events from its messages.
+ * measurement is the best, because the other nodes learn of both events from its messages. A node that did not vote may
+ * have been frozen, and then learns of both at once.
  */
 function waitOf(reports) {
-  const knowing = reports.filter((each) => Number.isFinite(each.resumed_after_ms));
+  const knowing = reports.filter((each) => Number.isFinite(each.resumed_after_ms) && each.steps.some(({ step }) => step === "vote"));
   const winners = knowing.filter(({ steps, leader }) => steps[0].by === leader);
   const waits = (winners.length ? winners : knowing).map((each) => each.resumed_after_ms - each.steps.at(-1).after_ms);
   return waits.length ? Math.min(...waits) : null;

@@ -67,9 +67,9 @@ export function Takeovers({ elections, leaders }) {
     </p>`)}</div>`;
 }
 
-/** Returns how long writes paused. If no node has reported the start or the end, the text begins with `atLeast`. */
-function pauseOf({ from, to, resumed, isMeasured }, atLeast) {
-  return `${isMeasured && resumed ? "" : `${atLeast} `}${ms((resumed ?? to) - from)}`;
+/** Returns how long writes paused. If the start or the end is unknown, the text begins with `atLeast`. */
+function pauseOf({ from, to, resumed, isMeasured, continuesPause }, atLeast) {
+  return `${isMeasured && resumed && !continuesPause ? "" : `${atLeast} `}${ms((resumed ?? to) - from)}`;
 }
 
 export function Elections({ site, elections, asked }) {
