@@ -9,6 +9,7 @@ _RENEWED = "A function that took over 30 s was never cached. Its lease is now re
 _REMEMBERED = "`up` after `down` began with no data where it was not told the same again. It goes on as it was."
 _SUPPORTED = "The command was refused, because the cache had only strings in one database. It now works as in Redis."
 _LARGER = "A value of 1.2 MB was rejected, and is now stored. MUFAKAT_VALUE_BYTES_MAX still sets a lower limit."
+_HELP_ONLY = "The help now shows the default that nodes use. With only a maximum set, the minimum is still 400."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -35,6 +36,10 @@ CORRECTED: dict[str, str] = {
         f'{release}: .mufakat.{name}.lease was "keyword-only = 30.0"': _RENEWED
         for release in since("a6f0564")
         for name in ("Cache.cached", "Cache.get_or_set", "sync.Cache.cached", "sync.Cache.get_or_set")
+    },
+    **{
+        f'{release}: .serve.--election-timeout-min-ms was "400", and is "600"': _HELP_ONLY
+        for release in since("fc3f489")
     },
     '34a1b20.redis_protocol: LPUSH list 1:  was "-ERR", and is ":1"': _SUPPORTED,
     '34a1b20.redis_protocol: HSET hash a 1:  was "-ERR", and is ":1"': _SUPPORTED,
