@@ -13,7 +13,7 @@ TRY_ALL = """async () => {
   const spec = await (await fetch("openapi.json")).json(), found = {};
   for (const [path, item] of Object.entries(spec.paths)) {
     for (const method of ["get", "post"].filter((each) => item[each]?.["x-group"])) {
-      const server = new URL((item.servers ?? spec.servers)[0].url, location).href.replace(/\\/$/, "");
+      const server = new URL((item[method].servers ?? spec.servers)[0].url, location).href.replace(/\\/$/, "");
       const post = { method, body: '{"no such field": 1}', headers: { "Content-Type": "application/json" } };
       const response = await fetch(server + path, method === "post" ? post : {});
       await response.body.cancel();

@@ -1,5 +1,5 @@
 """Builds and serves the OpenAPI document (`GET /openapi.json`), which is cached after the first request.
-It describes all groups. The paths of a group that this node does not host name its relay as their server.
+It describes all groups. The operations of a group that this node does not host name its relay as their server.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ def document(table: Table, hosted: Sequence[str] = GROUPS) -> dict[str, Any]:
         for path, described in http_operations(_with_hosted_example(each, hosted), schemas, table):
             paths.setdefault(path, {})[each.at.method.lower()] = described
             if each.group and each.group not in hosted:
-                paths[path]["servers"] = [_RELAY]
+                described["servers"] = [_RELAY]
     return {
         "openapi": "3.1.0",
         "info": {

@@ -72,8 +72,8 @@ async def test_document_names_the_relay_only_for_other_groups(dead):
     async with pair(dead) as (near, far):
         here, there = [await (await each.client.get("/openapi.json")).json() for each in (far, near)]
 
-    assert "servers" not in here["paths"]["/lock/echo"]
-    assert [each["url"] for each in there["paths"]["/lock/echo"]["servers"]] == ["./relay"]
+    assert "servers" not in here["paths"]["/lock/echo"]["post"]
+    assert [each["url"] for each in there["paths"]["/lock/echo"]["post"]["servers"]] == ["./relay"]
 
 
 @pytest.mark.parametrize(
