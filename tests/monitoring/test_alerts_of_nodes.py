@@ -184,7 +184,10 @@ def test_log_is_damaged():
 
 
 def test_node_is_downgraded_below_the_version_of_its_log():
-    with recorded("lock") as (world, alerts), patch.object(app, "KNOWN", app.KNOWN - 1):
+    def check_as_older_release(entries, known, check=app.check_entries):
+        check(entries, known - 1)
+
+    with recorded("lock") as (world, alerts), patch.object(app, "check_entries", check_as_older_release):
         stop(world, world.nodes["n2"])
         world.nodes["n2"].start()
         alerts.after(3, alert("ReleaseTooOld", instance="n2", group="lock"))
