@@ -96,8 +96,10 @@ class HttpLink:
         health: Health,
         parse_float: ParseFloat | None,
     ) -> None:
-        self._node, self.groups, self.cluster = health
+        self._node = health.node
         self.address = address
+        self.groups: frozenset[str] = health.groups
+        self.cluster: str | None = health.cluster
         self.site: Mapping[str, Sequence[str]] = {}
         self.is_open: bool = True
         self._sessions = sessions
