@@ -7,7 +7,7 @@ The nodes of a Compose cluster have two sets of addresses, and the host's own ad
     localhost:8000          127.0.0.1:8100   on the nodes' host (`site`)
     192.0.2.5:8000          192.0.2.5:8100   elsewhere, where 127.0.0.1 is another machine
 
-The client's address comes from its `Host` header. A false header harms only that client.
+The `Host` header tells which address the client has used. A false header harms only that client.
 """
 
 from collections.abc import Iterable, Mapping

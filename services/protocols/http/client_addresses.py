@@ -40,6 +40,7 @@ def authority_of(headers: Mapping[str, str], transport: BaseTransport | None, se
         # An IP address or an alias of this container leads to no other node.
         if is_direct and is_neighbour(peer, own):
             return settings.address_of(settings.node_id)
+        # A program on the host has used the container's IP address. It can reach the published ports.
         if host == own:
             return ""
     return authority if authority.isascii() and authority.isprintable() else ""

@@ -40,6 +40,8 @@ _CONNECTION_ERRORS = (aiohttp.ClientError, TimeoutError, OSError)
 
 
 class RequestRelay:
+    """Serves the `/relay/` routes of the groups that this node does not host."""
+
     def __init__(self, relaying: Relaying, settings: Settings) -> None:
         self._relaying = relaying
         self._hosted = settings.groups

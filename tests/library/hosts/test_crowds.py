@@ -73,6 +73,7 @@ def test_50_callers_end_within_twice_the_functions_time_plus_5_seconds(case, tmp
             each.stdin.close()
         while case == "invalidated" and any(each.poll() is None for each in processes):
             mk.cache().invalidate("t")
+            # This pause sets the rate of the invalidations. It does not wait for a state.
             time.sleep(1)
         times = [float(line) for each in processes for line in each.stdout]
 

@@ -76,7 +76,7 @@ def document(table: Table, hosted: Sequence[str] = GROUPS) -> dict[str, Any]:
 
 
 def _with_hosted_example(operation: Operation, hosted: Sequence[str]) -> Operation:
-    """An operation of the node accepts only a `group` that the node hosts, so its example must name such a group."""
+    """Returns the operation with a hosted group in its example. The node would reject any other `group`."""
     if operation.group or operation.example.get("group", hosted[0]) in hosted:
         return operation
     return replace(operation, example={**operation.example, "group": hosted[0]})
