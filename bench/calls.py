@@ -27,7 +27,7 @@ from bench.checkout import HERE, code_path, programs, temporary_worktree
 from bench.systems import bullmq, redis
 from bench.systems.programs import Missing
 from mufakat_server.services.base.node import slow_commands
-from mufakat_server.services.base.replicated.envelope import Command, propose
+from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.simulation.loop import Process
@@ -144,7 +144,7 @@ def count_writes() -> dict[str, float]:
     return {ONE_WRITE: one, FURTHER_WRITE: further, FURTHER_CACHE_WRITE: of_cache}
 
 
-def _count_batches(group: str, command: Callable[[int, str], Command]) -> tuple[float, float]:
+def _count_batches(group: str, command: Callable[[int, str], Any]) -> tuple[float, float]:
     """Returns the calls for one command and for each further command in a batch. `command` takes (number, node id).
     """
     with mufakat_world(seed=1, groups=(group,)) as world:

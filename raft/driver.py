@@ -15,7 +15,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any
+from typing import Any, Generic
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
@@ -32,7 +32,7 @@ from .requests.deadlines import Deadlines
 from .requests.proposals import Proposals
 from .requests.read_index import ReadIndexClient
 from .requests.withheld_responses import Publisher, ReleaseWaits, Withheld
-from .state_machine import StateMachine
+from .state_machine import StateMachineT
 
 #: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
 RESTORED_TOPIC = "raft.restored"
@@ -46,7 +46,7 @@ OPENING_TOPIC = "raft.opening"
 TURN_WORK_MAX = 1_000
 
 
-class Driver(ABC):
+class Driver(ABC, Generic[StateMachineT]):
     """Connects the Raft core with the state machine and with the proposals and reads of this node's clients.
 
     `random` picks the initial ids of forwarded batches and ReadIndex requests. The core has its own generator.
@@ -56,12 +56,11 @@ class Driver(ABC):
     is_loading = False
 
     def __init__(
-        self, core: RaftCore, machine: StateMachine, clock_ms: Callable[[], int], random: Random = SYSTEM_RANDOM
+        self, core: RaftCore, machine: StateMachineT, clock_ms: Callable[[], int], random: Random = SYSTEM_RANDOM
     ) -> None:
         self.id: NodeId = core.config.id
         self.core = core
-        #: Typed as Any because each service knows the class of its own state machine.
-        self.machine: Any = machine
+        self.machine = machine
         self.applier = Applier(machine, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, random)
         self.reads = ReadIndexClient(clock_ms, random)

@@ -41,7 +41,7 @@ from .requests.proposals import Proposal
 from .requests.startup_read import StartupRead
 from .snapshots.loading import Loading, recovered_core
 from .snapshots.snapshotter import Snapshotter
-from .state_machine import StateMachine
+from .state_machine import StateMachineT
 from .storage import Recovered, Storage
 from .versions import Versions
 
@@ -61,7 +61,7 @@ DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 
 
-class RaftNode(Driver):
+class RaftNode(Driver[StateMachineT]):
     """One replica of a group. Call `start` inside a running event loop.
 
     Args:
@@ -83,7 +83,7 @@ class RaftNode(Driver):
         self,
         config: NodeConfig,
         *,
-        machine: StateMachine,
+        machine: StateMachineT,
         storage: Storage,
         disk: DiskQueue,
         recovered: Recovered,

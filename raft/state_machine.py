@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Protocol
 
 from msgspec import Struct
+from typing_extensions import TypeVar
 
 from .core.types import Index
 
@@ -70,3 +71,6 @@ class StateMachine(Protocol):
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replaces the whole state with the output of `snapshot`."""
+
+
+StateMachineT = TypeVar("StateMachineT", bound=StateMachine, default=StateMachine, covariant=True)

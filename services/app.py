@@ -57,6 +57,7 @@ from mufakat_server.services.base.node.start_gate import StartGate
 from mufakat_server.services.base.node.tls_setup import encryption, watch_certificates
 from mufakat_server.services.base.node.token_watch import TokenWatch
 from mufakat_server.services.base.node.versions import attach_versions, begin_version0, raise_versions, watch_versions
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.cache import GROUP as CACHE
@@ -297,7 +298,7 @@ async def _save_cluster_id(context: NodeContext) -> None:
 
 
 def _peers(
-    context: NodeContext, nodes: Mapping[str, RaftNode], incarnations: Mapping[str, str], on_fatal: OnFatal
+    context: NodeContext, nodes: Mapping[str, Replica], incarnations: Mapping[str, str], on_fatal: OnFatal
 ) -> Peers:
     settings = context.settings
     peers = Peers(
@@ -324,7 +325,7 @@ def _peers(
 
 
 def _admission(
-    context: NodeContext, node: RaftNode, incarnation: str, client: JoinClient, peers: Peers
+    context: NodeContext, node: Replica, incarnation: str, client: JoinClient, peers: Peers
 ) -> Joining:
     settings, environment = context.settings, context.environment
     return Joining(
@@ -343,7 +344,7 @@ def _admission(
     )
 
 
-async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[RaftNode, str]:
+async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[Replica, str]:
     """Reads a group's log. Returns the Raft node and the incarnation (a unique id of the group's directory).
 
     The node rebuilds its state machine from the snapshot and the log only after it starts.
@@ -431,7 +432,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
 
 
 async def _listen_to_peers(
-    app: web.Application, nodes: Mapping[str, RaftNode], peers: Peers
+    app: web.Application, nodes: Mapping[str, Replica], peers: Peers
 ) -> ListenerRunner:
     """Opens the peer port and returns its runner. A node without a cluster secret has no peers and opens no port."""
     settings = app[CONTEXT].settings

@@ -8,13 +8,13 @@ from msgspec import Meta, Struct
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP
 from .replicated.commands import SetEviction
@@ -73,7 +73,7 @@ async def set_policy(call: Call, name: str) -> dict[str, Any]:
     return result
 
 
-async def set_initial_policy(context: NodeContext, node: RaftNode) -> None:
+async def set_initial_policy(context: NodeContext, node: Replica) -> None:
     """Proposes the policy of this node's settings, until the cache has a policy."""
     name = context.settings.cache_initial_eviction
     while name and not node.machine.inner.is_policy_set:
@@ -83,7 +83,7 @@ async def set_initial_policy(context: NodeContext, node: RaftNode) -> None:
         await asyncio.sleep(POLL_S)
 
 
-def watch_evictions(context: NodeContext, node: RaftNode) -> None:
+def watch_evictions(context: NodeContext, node: Replica) -> None:
     metrics, log = context.metrics, SparseLog(logger)
 
     def on_permanent_evicted(event: None) -> None:

@@ -16,13 +16,12 @@ from msgspec.structs import replace
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.history import Rates
 from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, answers, bodies
 from .element_cursors import check_cursor
@@ -52,7 +51,7 @@ Done = TypeVar("Done")
 cache = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: RaftNode) -> None:
+def attach(context: NodeContext, node: Replica) -> None:
     """Sets up the node's local cache and the leader's tracking of invalidations. Runs before any entry is applied."""
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
@@ -64,7 +63,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     watch_evictions(context, node)
 
 
-def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:
+def _attach_parts(context: NodeContext, node: Replica, coherence: Coherence) -> None:
     """Sets up the handling of reads that wait for a missing value, the handling of watches, and the metrics."""
     metrics = context.metrics
     asker = f"{context.node_id}:{context.boot}"
@@ -232,7 +231,7 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
     node = call.node()
     call.context.parts[WriteBatcher].close()
     # With `exact`, the reported count omits expired and already invalidated lines. Set it if all nodes support it.
-    exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
+    exact = node.machine.version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
 
 

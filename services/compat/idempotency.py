@@ -9,7 +9,7 @@ from typing import Any
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.idempotency import CANCELLED, IdempotencyTable, Row, answer_of
+from mufakat_server.services.base.replicated.idempotency import CANCELLED, IdempotencyTable, Row, result_of
 from mufakat_server.services.base.replicated.machine import ServiceMachine
 
 from .conversion import Conversion
@@ -84,7 +84,7 @@ def apply_once(
             table.keep(context, key, fingerprint, inner.to_store(answer), waiter=waiter)
         return answer
     table.hits += 1
-    stored = answer_of(row) if row.waiter is None else {**answer_of(row), "waiter": row.waiter}
+    stored = result_of(row) if row.waiter is None else {**result_of(row), "waiter": row.waiter}
     inner.advance(context)
     again = inner.repeat(context, command, stored)
     settle(context)

@@ -12,14 +12,13 @@ import msgspec
 from msgspec.structs import replace
 
 from mufakat_server.common.telemetry.logs import get_logger
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.answers import NotKept, check, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, bodies, listing
 from .answers import (
@@ -62,7 +61,7 @@ logger = get_logger("services.lock")
 lock = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: RaftNode) -> None:
+def attach(context: NodeContext, node: Replica) -> None:
     """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
     waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
     context.parts[Deadlocks] = Deadlocks(node)
@@ -169,7 +168,7 @@ async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     then releases or renews that newer grant.
     """
     node = call.node()
-    machine = machine_of(node)
+    machine = node.machine
     if command.token is None or machine.version > VERSION_0:
         return await call.replicate(command)
     await node.read_index(call.deadline_ms)

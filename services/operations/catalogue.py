@@ -4,7 +4,6 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.api.operation import Operations
 from mufakat_server.services.base.api.table import Table
@@ -15,6 +14,7 @@ from mufakat_server.services.base.replicated.machine import (
     Version0Machine,
     Version0Rules,
 )
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache import diagnostics, eviction_settings
 from mufakat_server.services.cache import operations as cache_operations
@@ -46,9 +46,9 @@ class Service:
     version0_machine: Callable[[], Version0Machine]
     operations: Operations
     #: Registers gauges and listeners. Called once at startup, before the first entry is applied.
-    attach: Callable[[NodeContext, RaftNode], None]
+    attach: Callable[[NodeContext, Replica], None]
     #: An optional background task. It may run as long as the node does.
-    chore: Callable[[NodeContext, RaftNode], Coroutine[Any, Any, None]] | None = None
+    chore: Callable[[NodeContext, Replica], Coroutine[Any, Any, None]] | None = None
     #: True if nodes cache values locally. The response to a write then waits until the old copies are invalid.
     has_leases: bool = False
 

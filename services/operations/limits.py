@@ -22,7 +22,6 @@ from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.idempotency import ARCHIVE_FULL_TOPIC
 from mufakat_server.services.base.replicated.limits import Limit, SetLimits, WhenFull
-from mufakat_server.services.base.replicated.machine import machine_of
 
 from .fixed_limits import FIXED_LIMITS
 from .groups import GroupName, GroupQuery, requested_groups, single_group
@@ -98,7 +97,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
     """
     groups, fixed = {}, {}
     for group in requested_groups(call, body.group):
-        await call.linearizable(group)
+        await call.context.nodes[group].read_index(call.deadline_ms)
         groups[group], fixed[group] = _replicated(call.context, group), _fixed(call.context, group)
     return ShownLimits(groups=groups, fixed=fixed)
 
@@ -114,7 +113,8 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     """Change limits of one group atomically."""
     group = single_group(call, body.group)
     await call.context.wait_started(group, call.deadline_ms)
-    machine = machine_of(call.node(group))
+    node = call.context.nodes[group]
+    machine = node.machine
     declared = machine.limits.declared
     if not body.limits:
         raise bad_request(f"The field `limits` must name at least one of {', '.join(declared)}.")
@@ -122,7 +122,7 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
         _check_limit(declared, group, name, value)
     if any(declared[name].since > machine.version for name in body.limits):
         raise NotKnownToAll()
-    result = await call.replicate(SetLimits(tuple(sorted(body.limits.items()))), group=group)
+    result = await call.replicate_at(node, SetLimits(tuple(sorted(body.limits.items()))))
     logger.warning("limits were set", group=group, limits=body.limits, asked_from=call.asked_from)
     return done_of({"group": group, **result} if result["ok"] else result, LimitsSet)
 
@@ -139,12 +139,12 @@ def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: in
 
 
 def _replicated(context: NodeContext, group: str) -> dict[str, ShownLimit]:
-    machine = machine_of(context.nodes[group])
+    machine = context.nodes[group].machine
     return msgspec.convert(machine.limits.described(machine.used(), machine.version), dict[str, ShownLimit])
 
 
 def _fixed(context: NodeContext, group: str) -> dict[str, LimitUsage]:
-    inner = machine_of(context.nodes[group]).inner
+    inner = context.nodes[group].machine.inner
     return {
         each.name: LimitUsage(each.value(inner), each.used(inner, context.parts), each.what, each.when_full)
         for each in FIXED_LIMITS[group]

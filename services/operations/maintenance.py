@@ -15,7 +15,6 @@ from msgspec import Meta
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.snapshots.yielding import in_slices
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
@@ -28,7 +27,8 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.environment import Environment
 from mufakat_server.services.base.node.exit_reasons import describe
 from mufakat_server.services.base.node.last_backup import record_backup
-from mufakat_server.services.base.replicated.machine import VERSION_0_CHUNK, machine_of
+from mufakat_server.services.base.replicated.machine import VERSION_0_CHUNK
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.version import VERSION
 
 from .groups import GroupQuery, OneGroup, single_group
@@ -88,14 +88,14 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
     if copies.locked():
         raise refused("overloaded", "Other backups are running at this node; wait for them to finish.")
     async with copies:
-        node = call.node(group)
+        node = call.context.nodes[group]
         await node.read_index(call.deadline_ms)
         meta, chunks = _copy(node)
         head = _head(call.context, group)
         encoder = BackupEncoder(head, meta)
         yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
         yield encoder.begin()
-        if machine_of(node).version == VERSION_0:
+        if node.machine.version == VERSION_0:
             yield encoder.chunk(VERSION_0_CHUNK)
         async for chunk in in_slices(chunks):
             yield encoder.chunk(chunk)
@@ -122,7 +122,7 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
     if copies.locked():
         raise refused("overloaded", "Other requests are copying this node's state; wait for them to finish.")
     async with copies:
-        meta, chunks = _copy(call.node(group))
+        meta, chunks = _copy(call.context.nodes[group])
         digest = await hash_of(chunks)
     return StateHash(node=call.context.node_id, group=group, applied_index=meta.index, hash=digest)
 
@@ -177,7 +177,7 @@ def _copies(context: NodeContext) -> asyncio.Semaphore:
     return copies.semaphore
 
 
-def _copy(node: RaftNode) -> tuple[SnapshotMeta, Iterator[bytes]]:
+def _copy(node: Replica) -> tuple[SnapshotMeta, Iterator[bytes]]:
     copied = node.snapshotter.copy()
     if copied is None:
         raise refused("not_ready", "This node is catching up; retry shortly or use another node.")

@@ -14,12 +14,12 @@ from mufakat_server.common.settings.parsers import join_address, parse_address, 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError
 from mufakat_server.raft.membership import ADD, REMOVE
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused, sentence_of
 from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.replicated.replica import Replica
 
 from .groups import GroupName, GroupQuery, requested_groups
 
@@ -115,7 +115,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     changed: dict[str, bool] = {}
     for group in groups:
         try:
-            changed[group] = await call.node(group).membership.change(change)
+            changed[group] = await call.context.nodes[group].membership.change(change)
         except MembershipRefused as refusal:
             done = [name for name, did_change in changed.items() if did_change]
             raise refused("membership_refused", sentence_of(refusal), group=group, done=done) from refusal
@@ -148,10 +148,10 @@ def _checked(field: str, parse: Any, text: str) -> Any:
 
 
 def _all_described(call: Call, groups: tuple[str, ...]) -> dict[str, GroupMembers]:
-    return {group: _described(call.node(group)) for group in groups}
+    return {group: _described(call.context.nodes[group]) for group in groups}
 
 
-def _described(node: RaftNode) -> GroupMembers:
+def _described(node: Replica) -> GroupMembers:
     configuration, leader = node.core.configuration, node.core.state.leader
     return GroupMembers(
         leader=leader or None,

@@ -25,15 +25,14 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Operations, Text, get
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.idempotency import IdempotencyTable
-from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.base.version import VERSION
 
 from .status import ROLE_NUMBERS
 
 if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
     from mufakat_server.raft.reporting.status import NodeStatus
     from mufakat_server.raft.transport.client import PeerLink
+    from mufakat_server.services.base.replicated.replica import Replica
 
 #: The values of the metric `mufakat_membership`.
 _MEMBERSHIP_NUMBERS = {"none": 0, "learner": 1, "voter": 2}
@@ -86,7 +85,7 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
         return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
 
 
-def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
+def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
     """Registers the Raft metrics of each replica. Each scrape reads them from `nodes`."""
     columns = _columns(metrics)
 
@@ -156,12 +155,12 @@ def watch_pauses(context: NodeContext) -> None:
         node.pulse.listeners.append(pauses.measure_usage)
 
 
-def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
+def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
     """Exports the size of each group's idempotency table, which stores responses for requests that may be retried."""
 
     def watch(family: GaugeFamily, value: Callable[[IdempotencyTable], float]) -> None:
         def read() -> Iterable[Row]:
-            return [((group,), value(machine_of(node).idempotency)) for group, node in nodes.items()]
+            return [((group,), value(node.machine.idempotency)) for group, node in nodes.items()]
 
         family.watch(read)
 
@@ -171,10 +170,10 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None
     # A restarted node forgets the same keys again while it replays its log. They must not count as new losses.
     def forgotten() -> Iterable[Row]:
         for group, node in nodes.items():
-            yield (group,), machine_of(node).idempotency.forgotten_early if node.is_current else 0
+            yield (group,), node.machine.idempotency.forgotten_early if node.is_current else 0
 
-    def start_counting(node: "RaftNode", event: None) -> None:
-        machine_of(node).idempotency.forgotten_early = 0
+    def start_counting(node: "Replica", event: None) -> None:
+        node.machine.idempotency.forgotten_early = 0
 
     metrics.mufakat_idempotency_forgotten_early_total.watch(forgotten)
     for node in nodes.values():

@@ -19,14 +19,13 @@ from mufakat_server.services.base.api.operation import Operations, get
 from mufakat_server.services.base.api.other_nodes import members_of
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.event_loop_pauses import RecentPauses
-from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.base.version import VERSION
 
 from .overload import Overload, overload_of
 
 if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
     from mufakat_server.raft.reporting.status import NodeStatus
+    from mufakat_server.services.base.replicated.replica import Replica
 
 RoleName = Literal["follower", "candidate", "leader"]
 
@@ -246,7 +245,7 @@ def is_alone(context: NodeContext) -> bool:
     return all(len(group.voters) + len(group.learners) <= 1 for group in groups)
 
 
-def _nodes(context: NodeContext) -> list[tuple[str, "RaftNode"]]:
+def _nodes(context: NodeContext) -> list[tuple[str, "Replica"]]:
     """Returns the started replicas, in the order of the settings."""
     return [(group, context.nodes[group]) for group in context.settings.groups if group in context.nodes]
 
@@ -278,7 +277,7 @@ def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
 
 def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> GroupStatus:
     """Combines the fields of `/health` with the status of the replica, its Raft core and its state machine."""
-    machine = machine_of(context.nodes[group])
+    machine = context.nodes[group].machine
     further = {**asdict(found), "version": machine.version, "known": machine.known}
     core = further.pop("core")
     core["vote"] = core["vote"] or None

@@ -13,13 +13,12 @@ from msgspec import UNSET, Raw
 
 from mufakat_server.common.names import check_name
 from mufakat_server.common.telemetry.metrics import Sample
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import BY_STREAM, Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, bodies, listing
 from .answers import (
@@ -64,7 +63,7 @@ Done = TypeVar("Done")
 queue = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: RaftNode) -> None:
+def attach(context: NodeContext, node: Replica) -> None:
     """Creates the local queue state of a node and registers the queue metrics."""
     wait_lists = context.parts[WaitLists] = WaitLists(node)
     node.count_waiting = lambda: wait_lists.waiting
@@ -269,7 +268,7 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
 
     The request fails if the message was cancelled. `last_attempt` is ignored until all nodes support it.
     """
-    is_known = machine_of(call.node()).version >= commands.Extend.FIELDS_SINCE["last_attempt"]
+    is_known = call.node().machine.version >= commands.Extend.FIELDS_SINCE["last_attempt"]
     message_id, visibility_ms = bodies.message_id_of(body.msg_id), bodies.milliseconds(body.visibility)
     command = commands.Extend(message_id, body.receipt, visibility_ms, body.last_attempt if is_known else None)
     result = await _tracked(call, command)
@@ -287,7 +286,7 @@ async def reject(call: Call, body: bodies.RejectBody) -> Rejected | NotCurrent |
 
 def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
     """Returns the `reason` of the request. Returns "" if it has none, or if some node is too old for that field."""
-    is_known = machine_of(call.node()).version >= commands.Nack.FIELDS_SINCE["reason"]
+    is_known = call.node().machine.version >= commands.Nack.FIELDS_SINCE["reason"]
     return body.reason if body.reason is not None and is_known else ""
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.core.types import Role
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.apply import is_blocked
 
@@ -144,12 +144,12 @@ class Skipping:
                     each.core.cluster_time.received_ms += by_ms
         self._loop.skip(by_ms * 1000, lambda timer: timer.creator not in CLOCK_READERS and self._may_be_late(timer))
 
-    def _awake(self, group: str) -> list[RaftNode]:
+    def _awake(self, group: str) -> list[Replica]:
         nodes = self._world.nodes.values()
         awake = [node.context for node in nodes if node.context is not None and not node.is_frozen]
         return [context.nodes[group] for context in awake if group in context.nodes]
 
-    def _leading(self) -> list[RaftNode]:
+    def _leading(self) -> list[Replica]:
         return [
             each for group in self._world.groups for each in self._awake(group) if each.core.state.role is Role.LEADER
         ]

@@ -10,7 +10,8 @@ from typing import Any
 from mufakat_server.common.system.runtime import freeze_garbage
 from mufakat_server.raft.requests.proposals import SHARING_MAX
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.envelope import Command, encode_command, join_commands
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.envelope import encode_command, join_commands
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine, ServiceMachine
 from mufakat_server.services.base.replicated.versions import KNOWN
 

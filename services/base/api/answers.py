@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.common.api_error import ApiError
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from .errors import REFUSALS, refused
 
@@ -45,7 +46,7 @@ Done = TypeVar("Done")
 Failed = TypeVar("Failed")
 
 
-def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
+def to_answer(result: CommandResult, done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
     """Converts a state machine result to the struct `done` or `failed`. Raises `ApiError` for an error result."""
     if result["ok"]:
         return done_of(result, done)
@@ -55,7 +56,7 @@ def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) ->
     return msgspec.convert(result, failed)
 
 
-def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
+def done_of(result: CommandResult, done: type[Done]) -> Done | NotKept:
     """Converts the result of a command that either succeeds or is an error. Raises `ApiError` for an error."""
     if not result["ok"]:
         check(result)
@@ -65,12 +66,12 @@ def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
     return msgspec.convert(result, done)
 
 
-def check(result: dict[str, Any]) -> None:
+def check(result: CommandResult) -> None:
     """Raises `ApiError` if a state machine result is an error, which means that its `reason` is in `REFUSALS`."""
     if result.get("reason") in REFUSALS:
         raise error_of(result)
 
 
-def error_of(result: dict[str, Any]) -> ApiError:
-    facts = {name: value for name, value in result.items() if name not in ("ok", "reason", "detail")}
+def error_of(result: CommandResult) -> ApiError:
+    facts: dict[str, Any] = {name: value for name, value in result.items() if name not in ("ok", "reason", "detail")}
     return refused(result["reason"], result.get("detail"), **facts)

@@ -15,20 +15,21 @@ cancelled. The effect depends on what the operation is doing:
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes, Token
 from mufakat_server.services.base.node.parts import Parts
-from mufakat_server.services.base.replicated.envelope import Command, fingerprint, propose
+from mufakat_server.services.base.replicated.command import Command, ResultT
+from mufakat_server.services.base.replicated.envelope import fingerprint, propose
 from mufakat_server.services.base.replicated.key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.machine import MachineT
 
 from .token_scopes import outdated_scopes_of, scope_of
 
 if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
     from mufakat_server.services.base.node.context import NodeContext
+    from mufakat_server.services.base.replicated.replica import Replica
 
 #: Maximum credit (flow control): the number of further events that a streaming client allows the node to send.
 CREDIT_MAX = 1_000_000
@@ -38,8 +39,9 @@ TIMEOUT_DIGITS_MAX = 15
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 
 
-class Call(ABC):
-    """One request: its client, its idempotency key, and access to the Raft groups of this node."""
+class Call(ABC, Generic[MachineT]):
+    """One request: its client, its idempotency key, and access to the Raft groups of this node. `MachineT` is the
+    state machine of the operation's group."""
 
     __slots__ = ("context", "deadline_ms", "group", "has_large_answer", "on_undelivered", "token", "undo")
 
@@ -61,7 +63,7 @@ class Call(ABC):
         #: An operation sets this callback to undo its effect if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
         #: Called if a command's result arrives after the call was cancelled, unless the call has an idempotency key.
-        self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
+        self.on_undelivered: Callable[[Any], None] | None = None
 
     @property
     @abstractmethod
@@ -129,30 +131,27 @@ class Call(ABC):
             return f"{scope_of(self.token, self.context.settings.cluster_secret)}{TOKEN_SEPARATOR}{key}"
         return key
 
-    def choose_key(self, node: "RaftNode", is_stored: Callable[[str], bool]) -> str | None:
+    def choose_key(self, node: "Replica", is_stored: Callable[[str], bool]) -> str | None:
         """Returns `idempotency_key`, or its form in an outdated scope (`services.base.replicated.key_scopes`). That
         form is needed in older log versions, and if `is_stored` finds that an earlier attempt has used it."""
         key = self.idempotency_key
         if key is None or self.token is None or not self.token.is_limited:
             return key
         outdated = [f"{scope}{TOKEN_SEPARATOR}{self.given_key}" for scope in outdated_scopes_of(self.token)]
-        unused = outdated[0] if outdated and machine_of(node).version < SCOPES_SINCE else key
+        unused = outdated[0] if outdated and node.machine.version < SCOPES_SINCE else key
         return next(filter(is_stored, outdated), unused)
 
     def has_known_key(self) -> bool:
         """Returns True if this node has recently applied a command with the request's idempotency key."""
         node = self.node()
-        table = machine_of(node).idempotency
+        table = node.machine.idempotency
         return self.choose_key(node, table.__contains__) in table
 
-    def node(self, group: str = "") -> "RaftNode":
-        """Returns this node's replica of `group`, by default the group of the operation. Raises `ApiError` (503) if
-        the data of that replica is damaged."""
-        return self.context.nodes[group or self.group]
+    def node(self) -> "Replica[MachineT]":
+        """Returns this node's replica of the operation's group. Raises `ApiError` (503) if its data is damaged."""
+        return self.context.nodes[self.group]  # type: ignore[return-value]  # `cast` would add a call to each request
 
-    def replicate(
-        self, command: Command, *, step: int = 0, group: str = ""
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
+    def replicate(self, command: Command[ResultT], *, step: int = 0) -> Coroutine[Any, Any, ResultT]:
         """Proposes `command`. The coroutine returns its result after it is committed and this node has applied it.
 
         If one request needs several commands, number them with `step`. Each step gets its own idempotency key.
@@ -162,11 +161,11 @@ class Call(ABC):
             RaftError: see `RaftNode.propose`.
             ApiError: 400, the idempotency key is invalid.
         """
-        return self.replicate_at(self.node(group), command, step=step)
+        return self.replicate_at(self.node(), command, step=step)
 
     def replicate_at(
-        self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        self, node: "Replica", command: Command[ResultT], asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, ResultT]:
         """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
         by a shorter wait time), pass the original as `asked`, so that a retry is recognized as the same request."""
         if self.given_key is None:
@@ -179,11 +178,11 @@ class Call(ABC):
         return propose(node, command, key=f"{key}{suffix}", fingerprint=mark, deadline_ms=self.deadline_ms)
 
     async def _replicate_in_any_scope(
-        self, node: "RaftNode", command: Command, suffix: str, mark: bytes
-    ) -> dict[str, Any]:
+        self, node: "Replica", command: Command[ResultT], suffix: str, mark: bytes
+    ) -> ResultT:
         def is_stored(key: str) -> bool:
             # Another token may have had the same default name. Its responses belong to other requests.
-            return machine_of(node).idempotency.has_request(key + suffix, mark, node.applier.applied_time_ms)
+            return node.machine.idempotency.has_request(key + suffix, mark, node.applier.applied_time_ms)
 
         while True:
             # This node has applied the entry that rejects a key, so it never chooses that key again.
@@ -192,18 +191,18 @@ class Call(ABC):
             if result.get("reason") != OUTDATED:
                 return result
 
-    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+    def replicate_without_key(self, command: Command[ResultT]) -> Coroutine[Any, Any, ResultT]:
         """Like `replicate`, but ignores the idempotency key. Use it for reads that go through the log: a retry
         should return the current value, and storing values would overfill the idempotency table."""
         return propose(self.node(), command, deadline_ms=self.deadline_ms)
 
-    async def linearizable(self, group: str = "") -> Any:
+    async def linearizable(self) -> MachineT:
         """Waits until this node has applied all writes that were acknowledged before this call, and returns the
         service's state machine. Read from it before the next `await`.
 
         Raises:
             RaftError: see `RaftNode.read_index`.
         """
-        node = self.node(group)
+        node = self.node()
         await node.read_index(self.deadline_ms)
-        return machine_of(node).inner
+        return node.machine.inner

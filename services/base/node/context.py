@@ -24,7 +24,7 @@ from .parts import Parts
 from .tls_setup import Encryption
 
 if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+    from mufakat_server.services.base.replicated.replica import Replica
 
     from .damaged import DamagedGroup
     from .start_gate import StartGate
@@ -41,7 +41,7 @@ class NodeContext:
     #: The boot id: a random id of this run of the node's process.
     boot: str
     #: The replicas on this node, by group.
-    nodes: Mapping[str, "RaftNode"]
+    nodes: Mapping[str, "Replica"]
     #: Clocks, random number generator and file system.
     environment: Environment = SYSTEM
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state

@@ -8,7 +8,7 @@ so their clients can try another node.
 import asyncio
 
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 
 #: Topic of the event that is sent after every `LEADERLESS_SECONDS` without a leader. Its body is the error.
 LEADERLESS_TOPIC = "node.leaderless"
@@ -16,7 +16,7 @@ LEADERLESS_SECONDS = 3.0
 POLL_SECONDS = 0.5
 
 
-async def watch_leaderless(node: RaftNode) -> None:
+async def watch_leaderless(node: Replica) -> None:
     """Background task that announces `LEADERLESS_TOPIC`."""
     without_s = 0.0
     while True:

@@ -5,13 +5,13 @@ from collections.abc import Callable
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import Entry, EntryKind
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.replicated.envelope import BATCH_OP, unpack_command
+from mufakat_server.services.base.replicated.replica import Replica
 
 logger = get_logger("services.node.entries")
 
 
-def time_entries(node: RaftNode, stopwatch_s: Callable[[], float], observe: Callable[[float], object]) -> None:
+def time_entries(node: Replica, stopwatch_s: Callable[[], float], observe: Callable[[float], object]) -> None:
     """Passes each entry's apply time in seconds to `observe`, and logs slow entries.
 
     Nothing is logged during replay at startup: no client is delayed then, and large entries would flood the output.

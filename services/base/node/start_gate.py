@@ -12,9 +12,10 @@ from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.raft.errors import Overloaded, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS, StepTimer
 from mufakat_server.raft.requests.startup_read import CURRENT_TOPIC
+from mufakat_server.services.base.replicated.replica import Replica
 
 
 class StartGate:
@@ -24,7 +25,7 @@ class StartGate:
         on_open: called when the node has caught up and no request waits. Later requests need not call `wait`.
     """
 
-    def __init__(self, node: RaftNode, on_open: Callable[[], object]) -> None:
+    def __init__(self, node: Replica, on_open: Callable[[], object]) -> None:
         self._node = node
         self._on_open = on_open
         #: The future of each request, and the timer that fails it.

@@ -13,11 +13,11 @@ from typing import Generic, TypeVar
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import VERSION_0
 
-from .envelope import Command, propose
-from .machine import machine_of
+from .command import Command
+from .envelope import propose
+from .replica import Replica
 
 Item = TypeVar("Item")
 
@@ -43,7 +43,7 @@ class Cancellations(Generic[Item]):
 
     def __init__(
         self,
-        node: RaftNode,
+        node: Replica,
         command_of: Callable[[tuple[Item, ...]], Command],
         version0_of: Callable[[Item], Command],
         background: Background,
@@ -103,7 +103,7 @@ class Cancellations(Generic[Item]):
 
     async def _cancel_all(self) -> None:
         while self._items:
-            is_version0 = machine_of(self._node).version == VERSION_0
+            is_version0 = self._node.machine.version == VERSION_0
             batch = self._oldest(1 if is_version0 else CANCELLED_PER_ENTRY_MAX)
             items = tuple(item for _, item in batch)
             command = self._version0_of(items[0]) if is_version0 else self._command_of(items)

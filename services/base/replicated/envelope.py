@@ -13,7 +13,7 @@ applied entry is committed, so every node applies the version change before the 
 
 from collections.abc import Callable, Coroutine, Sequence
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import asdict, astuple
 
@@ -21,6 +21,7 @@ from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
 from mufakat_server.raft.core.types import NOT_OPEN
 from mufakat_server.raft.errors import NotKnownToAll
 
+from .command import Command, ResultT
 from .versions import newest, since
 
 if TYPE_CHECKING:
@@ -34,22 +35,16 @@ BATCH_OP = "shared"
 BATCH_SINCE = 7
 
 
-class Command(Protocol):
-    """A frozen `msgspec.Struct` that msgpack can encode. `OP` identifies the command type on disk."""
-
-    OP: ClassVar[str]
-
-
 def propose(
-    node: "RaftNode",
-    command: Command,
+    node: "RaftNode[Any]",
+    command: Command[ResultT],
     *,
     key: str | None = None,
     fingerprint: bytes | None = None,
     is_cleanup: bool = False,
-    on_undelivered: Callable[[dict[str, Any]], None] | None = None,
+    on_undelivered: Callable[[ResultT], None] | None = None,
     deadline_ms: int = 0,
-) -> Coroutine[Any, Any, dict[str, Any]]:
+) -> Coroutine[Any, Any, ResultT]:
     """Proposes `command`. The coroutine returns the state machine's result after this node has applied the entry.
 
     `key` and `fingerprint` identify the request for idempotency. See `RaftNode.propose` for the other arguments.
@@ -69,7 +64,7 @@ def propose(
     )
 
 
-def append_as_leader(node: "RaftNode", command: Command) -> None:
+def append_as_leader(node: "RaftNode[Any]", command: Command) -> None:
     """Appends a command that is valid only in this leader's term. `propose` could forward it to a later leader.
     If the term is not open yet (`RaftCore.open_term`), the command opens it.
 
@@ -84,7 +79,7 @@ def append_as_leader(node: "RaftNode", command: Command) -> None:
     node.wake()
 
 
-def append_encoded(node: "RaftNode", data: bytes, version: int, asker: str) -> int:
+def append_encoded(node: "RaftNode[Any]", data: bytes, version: int, asker: str) -> int:
     """Works like `append_as_leader` in an open term, for an encoded command of this log version. A client of the
     node `asker` waits for it. Returns the log index. Outside a turn, the caller must wake the node."""
     assert version <= node.machine.version

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from mufakat_server.common.wire import WireError, pack, pack_known, unpack
 from mufakat_server.raft.state_machine import ApplyContext
 
+from .command import CommandResult
 from .key_archive import ARCHIVE_SINCE, KEEP_MS, KeyArchive
 from .limits import Limit, Limits
 
@@ -51,7 +52,7 @@ NOT_DONE = frozenset({"quota", "overloaded"})
 #: The reason in the result of a waiting request that was cancelled.
 CANCELLED = "cancelled"
 #: Stored instead of a response that is too large. It has `ok` because the command was applied.
-_TOO_LONG = {"ok": True, "answer": "not_kept"}
+_TOO_LONG: CommandResult = {"ok": True, "answer": "not_kept"}
 #: The archived value of a discarded key. The archive can replace a value, but cannot remove it.
 _DISCARDED = b""
 #: Topic of the event that reports that the archive has evicted a key before its expiry.
@@ -117,10 +118,10 @@ class IdempotencyTable:
         return Row(fingerprint, answer, since_ms)
 
     def keep(
-        self, context: ApplyContext, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None
+        self, context: ApplyContext, key: str, fingerprint: bytes, result: CommandResult, *, waiter: str | None
     ) -> None:
         """Stores the response for a key, and evicts the oldest rows if the table exceeds its limits."""
-        self._put(key, Row(fingerprint, _packed(answer), context.time_ms, waiter))
+        self._put(key, Row(fingerprint, _packed(result), context.time_ms, waiter))
         keys_max, bytes_max = self._limit["idempotency_keys_max"], self._limit["idempotency_bytes_max"]
         if len(self._rows) > keys_max or self.bytes > bytes_max:
             self._evict(context, keys_max, bytes_max)
@@ -150,17 +151,17 @@ class IdempotencyTable:
             "idempotency_archive_bytes_max": self.archive.bytes,
         }
 
-    def settle(self, waiter: str, answer: dict[str, Any]) -> None:
+    def settle(self, waiter: str, result: CommandResult) -> None:
         """Stores the final result for all keys of a waiter. Removes the keys if the waiter was cancelled."""
         keys = tuple(self._waiters.get(waiter, ()))
         if not keys:
             return
-        if answer.get("reason") == CANCELLED:
+        if result.get("reason") == CANCELLED:
             for key in keys:
                 self.forget(key)
             return
         # Encode only once, because a waiter can have many keys if its client used a new key for each retry.
-        packed = _packed(answer)
+        packed = _packed(result)
         for key in keys:
             self._put(key, self._rows[key]._replace(answer=packed))
 
@@ -217,9 +218,9 @@ class IdempotencyTable:
             self._waiters.setdefault(row.waiter, {})[key] = None
 
 
-def _packed(answer: dict[str, Any]) -> bytes:
+def _packed(result: CommandResult) -> bytes:
     try:
-        packed = pack(answer)
+        packed = pack(result)
     except WireError:
         return pack(_TOO_LONG)
     return packed if len(packed) <= ANSWER_BYTES_MAX else pack(_TOO_LONG)
@@ -229,6 +230,6 @@ def _size(key: str, row: Row) -> int:
     return len(key) + len(row.answer) + ROW_OVERHEAD_BYTES
 
 
-def answer_of(row: Row) -> dict[str, Any]:
-    stored: dict[str, Any] = unpack(row.answer)
+def result_of(row: Row) -> CommandResult:
+    stored: CommandResult = unpack(row.answer)
     return stored

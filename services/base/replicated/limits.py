@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar, Literal
 
-from msgspec import Struct
+from .command import Command, CommandResult
 
 #: What happens at a limit. "forgets" loses something that users expect to stay. "evicts" is normal operation.
 WhenFull = Literal["rejects", "forgets", "evicts"]
@@ -40,7 +40,12 @@ class Limit:
     since: int = 0
 
 
-class SetLimits(Struct, frozen=True):
+class SetLimitsResult(CommandResult, total=False):
+    #: The limits that are in force now.
+    limits: dict[str, int]
+
+
+class SetLimits(Command[SetLimitsResult], frozen=True):
     """Changes limits of the group. Each item is `(name, value)`; the value None restores the default."""
 
     OP: ClassVar[str] = "set_limits"

@@ -8,20 +8,20 @@ all members support. With log version 0, the group behaves exactly like one old 
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+from typing import Any, Generic, NamedTuple, Protocol, cast
+
+from typing_extensions import TypeVar
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
 
 from .chunks import chunks_of, records_in
-from .envelope import BATCH_OP, Command, unpack_command
-from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
+from .command import Command, CommandResult
+from .envelope import BATCH_OP, unpack_command
+from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, result_of
 from .key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR, is_outdated
-from .limits import Limits, SetLimits
-from .versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, newest
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+from .limits import Limits, SetLimits, SetLimitsResult
+from .versions import KNOWN, RaiseVersion, RaiseVersionResult, UnknownCommand, UnknownVersion, newest
 
 #: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
 #: group do not have this chunk, because release `fc3f489` must be able to read them.
@@ -40,18 +40,16 @@ class ServiceMachine(Protocol):
     #: `ReplicatedMachine` changes these limits and saves them in snapshots. Do not cache their values.
     limits: Limits
 
-    def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]: ...
+    def apply(self, context: ApplyContext, command: Any) -> CommandResult: ...
 
     def can_batch(self, command: Any) -> bool:
         """Returns True if the command may be batched with others in one log entry. The proposing node calls this.
         Only cheap commands qualify, because the whole entry is applied without a pause."""
 
-    def to_store(self, answer: dict[str, Any]) -> dict[str, Any]:
+    def to_store(self, result: Any) -> CommandResult:
         """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
 
-    def repeat(
-        self, context: ApplyContext, command: Any, stored: dict[str, Any]
-    ) -> dict[str, Any] | None:
+    def repeat(self, context: ApplyContext, command: Any, stored: Any) -> CommandResult | None:
         """Handles a retry with the same `Idempotency-Key`, without applying the command again.
 
         Returns the stored result, updated to the current state. Returns None if the stored result no longer
@@ -76,6 +74,9 @@ class ServiceMachine(Protocol):
         that clients got from log entries which `mufakat restore` or `mufakat recover` has lost."""
 
 
+MachineT = TypeVar("MachineT", bound=ServiceMachine, default=ServiceMachine, covariant=True)
+
+
 class Version0State(Protocol):
     """A state machine or an idempotency table with the rules of log version 0."""
 
@@ -94,10 +95,10 @@ class Version0Rules(NamedTuple):
     machine: Callable[[], Version0Machine]
     table: Callable[[Limits], IdempotencyTable]
     #: Applies a command that has an idempotency key.
-    apply_once: Callable[..., dict[str, Any]]
+    apply_once: Callable[..., CommandResult]
 
 
-class ReplicatedMachine:
+class ReplicatedMachine(Generic[MachineT]):
     """Implements `raft.state_machine.StateMachine` around the state machine of one service.
 
     Args:
@@ -108,7 +109,7 @@ class ReplicatedMachine:
 
     def __init__(
         self,
-        make_inner: Callable[[], ServiceMachine],
+        make_inner: Callable[[], MachineT],
         known: int = KNOWN,
         *,
         version0: Version0Rules | None = None,
@@ -122,7 +123,7 @@ class ReplicatedMachine:
         #: decreases.
         self.version = begins
         #: The service's state machine. `restore` replaces `inner` and `idempotency`, so keep no references to them.
-        self.inner: ServiceMachine
+        self.inner: MachineT
         self.idempotency: IdempotencyTable
         self.idempotency, self.inner = self._empty_state(begins)
         commands: tuple[type[Command], ...] = (*self.inner.COMMANDS, *_COMMANDS)
@@ -162,26 +163,24 @@ class ReplicatedMachine:
             if again is not None:
                 return again
         if type(decoded) in _COMMANDS:
-            answer = self._change(context, decoded)
+            result = self._change(context, decoded)
         else:
-            answer = self.inner.apply(context, decoded)
+            result = self.inner.apply(context, decoded)
             if context.decided:
                 self._settle(context)
         if key is not None:
-            self._keep(context, decoded, key, fingerprint, answer)
-        return answer
+            self._keep(context, decoded, key, fingerprint, result)
+        return result
 
-    def _apply_each(self, context: ApplyContext, commands: list[bytes]) -> list[dict[str, Any]]:
+    def _apply_each(self, context: ApplyContext, commands: list[bytes]) -> list[CommandResult]:
         """Applies the commands of a batched entry and returns their results."""
-        answers = []
+        results = []
         for part, command in enumerate(commands):
             context.part = part
-            answers.append(self.apply(context, command))
-        return answers
+            results.append(self.apply(context, command))
+        return results
 
-    def _repeat(
-        self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
-    ) -> dict[str, Any] | None:
+    def _repeat(self, context: ApplyContext, command: Any, key: str, fingerprint: bytes) -> CommandResult | None:
         """Returns the result for a key that was used before, or None if the command must be applied."""
         # Run the due timers first, because they may change the stored response: the original request may be waiting
         # for a lock and time out now. If an entry has several commands, only the first (`part` 0) runs the timers.
@@ -194,22 +193,20 @@ class ReplicatedMachine:
         self.idempotency.hits += 1
         if row.fingerprint != fingerprint:
             return {"ok": False, "reason": "idempotency_key_reused"}
-        stored = answer_of(row)
-        answer = stored if type(command) in _COMMANDS else self.inner.repeat(context, command, stored)
+        stored = result_of(row)
+        result = stored if type(command) in _COMMANDS else self.inner.repeat(context, command, stored)
         self._settle(context)
-        if answer is None:
+        if result is None:
             self.idempotency.discard(key, row, context.time_ms)
             return None
-        return {**answer, "replayed": True}
+        return {**result, "replayed": True}
 
-    def _keep(
-        self, context: ApplyContext, command: Any, key: str, fingerprint: bytes, answer: dict[str, Any]
-    ) -> None:
-        waiter = answer.get("waiter") or getattr(command, "waiter", "") or None
-        if answer.get("reason") in NOT_DONE or (answer.get("waiting") and waiter is None):
+    def _keep(self, context: ApplyContext, command: Any, key: str, fingerprint: bytes, result: CommandResult) -> None:
+        waiter = result.get("waiter") or getattr(command, "waiter", "") or None
+        if result.get("reason") in NOT_DONE or (result.get("waiting") and waiter is None):
             # Nothing was done and a retry may succeed, so leave the key unused.
             return
-        stored = self.inner.to_store(answer)
+        stored = self.inner.to_store(result)
         self.idempotency.keep(context, key, fingerprint, stored, waiter=waiter)
 
     def advance(self, context: ApplyContext) -> None:
@@ -270,31 +267,32 @@ class ReplicatedMachine:
         cast(Version0State, answers).hand_over(context, self.idempotency)
         self.limits.raise_to_fit(self.idempotency.used())
 
-    def _empty_state(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
+    def _empty_state(self, version: int) -> tuple[IdempotencyTable, MachineT]:
         """Returns an empty idempotency table and an empty state machine for a log version."""
         make_inner = self._make_inner
         make_table: Callable[[Limits], IdempotencyTable] = IdempotencyTable
         if version == VERSION_0:
             assert self._version0 is not None, "a log of this group may begin with version 0"
-            make_inner, make_table = self._version0.machine, self._version0.table
+            # The version 0 machine of a service is a subclass of its current machine.
+            make_inner, make_table = cast(Callable[[], MachineT], self._version0.machine), self._version0.table
         inner = make_inner()
         inner.limits.declare(LIMITS)
         return make_table(inner.limits), inner
 
-    def _change(self, context: ApplyContext, command: Any) -> dict[str, Any]:
+    def _change(self, context: ApplyContext, command: Any) -> CommandResult:
         """Applies `SetLimits` or `RaiseVersion`."""
         self.advance(context)
         if type(command) is SetLimits:
             return self._set_limits(context, command)
         return self._raise_version(context, command)
 
-    def _set_limits(self, context: ApplyContext, command: SetLimits) -> dict[str, Any]:
+    def _set_limits(self, context: ApplyContext, command: SetLimits) -> SetLimitsResult:
         try:
             return {"ok": True, "limits": self.limits.set(command.limits)}
         except KeyError as error:
             raise UnknownCommand(f"entry {context.index} sets a limit that is not known: {error}") from error
 
-    def _raise_version(self, context: ApplyContext, command: RaiseVersion) -> dict[str, Any]:
+    def _raise_version(self, context: ApplyContext, command: RaiseVersion) -> RaiseVersionResult:
         version = self._checked(command.version, f"entry {context.index} begins")
         if version > self.version:
             self.leave_version0(context)
@@ -309,13 +307,6 @@ class ReplicatedMachine:
 
     def _settle(self, context: ApplyContext) -> None:
         """Updates or removes the stored responses of the waiting requests that this entry has ended."""
-        for waiter, answer in context.decided:
-            self.idempotency.settle(waiter, answer)
+        for waiter, result in context.decided:
+            self.idempotency.settle(waiter, result)
         context.decided.clear()
-
-
-def machine_of(node: "RaftNode") -> ReplicatedMachine:
-    """Returns the state machine of a replica. Every group uses a `ReplicatedMachine`."""
-    machine = node.machine
-    assert isinstance(machine, ReplicatedMachine)
-    return machine

@@ -15,11 +15,11 @@ feature is used only after all members of the group support it. The rules are:
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
-from msgspec import Struct
-
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.state_machine import VERSION_0
+
+from .command import Command, CommandResult
 
 #: The highest log version that this release supports. The table lists the commands, fields and rules that each
 #: version added. Names in capitals are constants; search for them to find the code of a rule.
@@ -74,7 +74,11 @@ class UnknownVersion(UnknownCommand):
         self.version = version
 
 
-class RaiseVersion(Struct, frozen=True):
+class RaiseVersionResult(CommandResult, total=False):
+    version: int
+
+
+class RaiseVersion(Command[RaiseVersionResult], frozen=True):
     """Raises the log version, after all members have confirmed that they support it. Later entries may use the
     features of this version. The command has no effect if the log already has this version or a higher one."""
 

@@ -23,9 +23,10 @@ from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.line import Transition
 from ..replicated.store import TRANSITION_TOPIC
@@ -156,7 +157,7 @@ class Watcher:
 class Changes:
     """The history of changes and all watchers of one node."""
 
-    def __init__(self, node: RaftNode, gaps: Counter) -> None:
+    def __init__(self, node: Replica, gaps: Counter) -> None:
         self._node = node
         self._gaps = gaps
         #: Recent changes. Each item is a *run* from one log entry: `(number of the first change, changes, total

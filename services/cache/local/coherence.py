@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.directory import STATES, I
 from ..replicated.line import Line, Transition
@@ -35,7 +35,7 @@ FORGOTTEN_PER_CALL_MAX = 100
 class Coherence:
     """Tracks the lines that one node may serve locally. `held` stores these lines; None means default limits."""
 
-    def __init__(self, node: RaftNode, metrics: Metrics, *, held: LocalLines | None = None) -> None:
+    def __init__(self, node: Replica, metrics: Metrics, *, held: LocalLines | None = None) -> None:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held

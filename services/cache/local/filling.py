@@ -34,11 +34,12 @@ from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.requests.deadlines import StepTimer
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import Delete, Fill, RenewLeases, ReturnLeases
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, LEASE_GRANTED_TOPIC
@@ -134,7 +135,7 @@ class FillCoordinator:
         background: runs the tasks that must continue after their request has ended.
     """
 
-    def __init__(self, node: RaftNode, asker: str, background: Background) -> None:
+    def __init__(self, node: Replica, asker: str, background: Background) -> None:
         self._node = node
         self._asker = asker
         self._background = background

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 
 from mufakat_server.common.telemetry.item_history import ItemHistory
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.line import Transition
 from ..replicated.machine import CacheMachine
@@ -21,7 +21,7 @@ _LAST_CHARACTER = chr(sys.maxunicode)
 
 
 class PrefixHistory(ItemHistory):
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         super().__init__(
             ("keys",), _COUNTERS, self._measure, is_current=lambda: node.is_current, on_requested=self._count_for
         )

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterable
 
 from mufakat_server.common.telemetry.metric_families import Histogram
 from mufakat_server.common.wire import WireError, pack, unpack
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.requests.withheld_responses import IsDone
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.conditional_writes import BARRIER_TOPIC
 from ..replicated.directory import M
@@ -33,7 +33,7 @@ INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalid
 class Invalidations:
     """Tracks the cache's pending nodes. Implements `raft.requests.withheld_responses.Withheld`."""
 
-    def __init__(self, node: RaftNode, wait_seconds: Histogram) -> None:
+    def __init__(self, node: Replica, wait_seconds: Histogram) -> None:
         self._node = node
         self._now_ms = node.now_ms
         self._wait_seconds = wait_seconds
@@ -120,7 +120,7 @@ class Invalidations:
         return first
 
 
-async def pending_of(node: RaftNode, keys: Iterable[str]) -> list[list[str] | None]:
+async def pending_of(node: Replica, keys: Iterable[str]) -> list[list[str] | None]:
     """Queries the leader for the sorted pending nodes of each key. Returns None per key if no leader replies."""
     keys = tuple(keys)
     if not keys:

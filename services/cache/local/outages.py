@@ -26,10 +26,10 @@ from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.quorum import quorum_value
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_as_leader
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import Offsets, SetClocks
 
@@ -71,7 +71,7 @@ class Reading(NamedTuple):
 class Outages:
     """Create this object before the node starts, and keep `run` running."""
 
-    def __init__(self, context: NodeContext, node: RaftNode) -> None:
+    def __init__(self, context: NodeContext, node: Replica) -> None:
         self._context = context
         self._node = node
         self._outage_ms_min = OUTAGE_TIMEOUTS_MIN * context.settings.election_timeout_max_ms

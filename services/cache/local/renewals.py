@@ -13,10 +13,11 @@ from contextlib import suppress
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import RenewLeases
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_RENEWED_TOPIC
@@ -33,7 +34,7 @@ OPEN_MAX = 20_000
 class Renewals:
     """The open `cache.renew` requests of one node."""
 
-    def __init__(self, node: RaftNode, background: Background) -> None:
+    def __init__(self, node: Replica, background: Background) -> None:
         self._node = node
         #: By key: one event per open request, which is set when the lease may have changed.
         self._open: dict[str, list[asyncio.Event]] = {}

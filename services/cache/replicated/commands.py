@@ -10,9 +10,8 @@ node that serves the client. That node becomes a holder of the line, which means
 
 from typing import Any, ClassVar, NamedTuple
 
-from msgspec import Struct
-
-from mufakat_server.services.base.replicated.envelope import Command, unpack_command
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.envelope import unpack_command
 
 from .collection import Splice
 from .subscriptions import Subscription
@@ -61,7 +60,7 @@ CONTINUED = "\1"
 ENQUEUING, STORING, BOOKKEEPING, DRAINING = range(4)
 
 
-class Put(Struct, frozen=True):
+class Put(Command[Any], frozen=True):
     """Writes one value. A `ttl_ms` of None means no expiry.
 
     With `if_version`, the key must have that version; 0 means that it must be missing. With `lease`, the fill lease
@@ -79,7 +78,7 @@ class Put(Struct, frozen=True):
     lease: int | None = None
 
 
-class PutMany(Struct, frozen=True):
+class PutMany(Command[Any], frozen=True):
     """Writes several values atomically. The keys are distinct, because the API rejects duplicates."""
 
     OP: ClassVar[str] = "mput"
@@ -87,7 +86,7 @@ class PutMany(Struct, frozen=True):
     node: str
 
 
-class ConditionalWrite(Struct, frozen=True):
+class ConditionalWrite(Command[Any], frozen=True):
     """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
     changes: one per key. A pinned line is unpinned if a change removes its expiry, or if a command other than
@@ -140,7 +139,7 @@ class ConditionalWrite(Struct, frozen=True):
     claimed: tuple[str, ...] = ()
 
 
-class BeginLarge(Struct, frozen=True):
+class BeginLarge(Command[Any], frozen=True):
     """Opens a large commit (`services.cache.replicated.large_commits`) for a client of `node`."""
 
     OP: ClassVar[str] = "begin_large"
@@ -148,7 +147,7 @@ class BeginLarge(Struct, frozen=True):
     node: str
 
 
-class StagePart(Struct, frozen=True):
+class StagePart(Command[Any], frozen=True):
     """Adds a part to the open large commit. The fields are those of `ConditionalWrite`. If the key of the last edit
     is not in `changes`, the next part continues that edit."""
 
@@ -165,7 +164,7 @@ class StagePart(Struct, frozen=True):
     claimed: tuple[str, ...] = ()
 
 
-class DecideLarge(Struct, frozen=True):
+class DecideLarge(Command[Any], frozen=True):
     """Makes the open large commit take effect if it has this number of parts and fits. Otherwise discards it."""
 
     OP: ClassVar[str] = "decide_large"
@@ -175,14 +174,14 @@ class DecideLarge(Struct, frozen=True):
     seen_index: int = 0
 
 
-class SettleLarge(Struct, frozen=True):
+class SettleLarge(Command[Any], frozen=True):
     """Moves some changes of a decided large commit into the store. Discards a large commit that is not decided."""
 
     OP: ClassVar[str] = "settle_large"
     SINCE: ClassVar[int] = 9
 
 
-class Piece(Struct, frozen=True):
+class Piece(Command[Any], frozen=True):
     """Stores bytes of an encoded command of `size` bytes (`services.cache.replicated.uploads`). Pieces are numbered
     from 0. Applying a piece twice is harmless."""
 
@@ -194,7 +193,7 @@ class Piece(Struct, frozen=True):
     data: bytes
 
 
-class Joined(Struct, frozen=True):
+class Joined(Command[Any], frozen=True):
     """Applies the command whose pieces have this name, and returns its result. That command writes `keys`.
     They are left out if they are too long."""
 
@@ -204,7 +203,7 @@ class Joined(Struct, frozen=True):
     keys: tuple[str, ...]
 
 
-class SetSubscriptions(Struct, frozen=True):
+class SetSubscriptions(Command[Any], frozen=True):
     """Records what the Redis clients of `node` subscribe to or are blocked on. Applying it twice is harmless."""
 
     OP: ClassVar[str] = "subscriptions"
@@ -213,7 +212,7 @@ class SetSubscriptions(Struct, frozen=True):
     items: tuple[Subscription, ...]
 
 
-class Fill(Struct, frozen=True):
+class Fill(Command[Any], frozen=True):
     """Reads one value and makes `node` a holder of its line.
 
     With `lease_ms`, the fill lease of a missing key is granted to `asker`, unless another caller has the lease.
@@ -238,7 +237,7 @@ class Fill(Struct, frozen=True):
     beside: bool = False
 
 
-class FillMany(Struct, frozen=True):
+class FillMany(Command[Any], frozen=True):
     """Reads several values in one entry and makes `node` a holder of each line."""
 
     OP: ClassVar[str] = "mfill"
@@ -246,7 +245,7 @@ class FillMany(Struct, frozen=True):
     node: str
 
 
-class Delete(Struct, frozen=True):
+class Delete(Command[Any], frozen=True):
     """Removes a value. With `if_version`, the key must have that version; 0 means that it must be missing. With
     `lease`, the command removes no value and only ends that fill lease."""
 
@@ -257,7 +256,7 @@ class Delete(Struct, frozen=True):
     lease: int | None = None
 
 
-class ReturnLeases(Struct, frozen=True):
+class ReturnLeases(Command[Any], frozen=True):
     """Gives back fill leases that a node was granted but could not pass on to a client.
 
     Each item is `(key, token, log index of the grant)`. The lease stays valid if the node was granted it again in a
@@ -269,7 +268,7 @@ class ReturnLeases(Struct, frozen=True):
     leases: tuple[tuple[str, int, int], ...]
 
 
-class RenewLeases(Struct, frozen=True):
+class RenewLeases(Command[Any], frozen=True):
     """Makes fill leases end `ttl_ms` from now. Each item is `(key, token)`. A lease that has ended is skipped."""
 
     OP: ClassVar[str] = "renew_leases"
@@ -278,7 +277,7 @@ class RenewLeases(Struct, frozen=True):
     ttl_ms: int
 
 
-class Incr(Struct, frozen=True):
+class Incr(Command[Any], frozen=True):
     """Adds `by` to an integer. A missing key counts as 0. The line keeps its tags, and keeps its expiry unless
     `ttl_ms` is given. `initial_ttl_ms` applies only if the key is missing."""
 
@@ -292,7 +291,7 @@ class Incr(Struct, frozen=True):
     initial_ttl_ms: int | None = None
 
 
-class Invalidate(Struct, frozen=True):
+class Invalidate(Command[Any], frozen=True):
     """Removes all values with `tag` and counts them. With `exact`, the count omits expired and invalidated lines."""
 
     OP: ClassVar[str] = "invalidate"
@@ -302,7 +301,7 @@ class Invalidate(Struct, frozen=True):
     exact: bool = False
 
 
-class Barrier(Struct, frozen=True):
+class Barrier(Command[Any], frozen=True):
     """Changes nothing and returns the entry's cluster time.
 
     The leader delays the response until no node can serve an outdated line from its local cache. Here, a line is
@@ -313,7 +312,7 @@ class Barrier(Struct, frozen=True):
     SINCE: ClassVar[int] = 8
 
 
-class SetEviction(Struct, frozen=True):
+class SetEviction(Command[Any], frozen=True):
     """Sets the eviction policy by its name. With `is_initial`, does nothing if a policy was ever set."""
 
     OP: ClassVar[str] = "eviction"
@@ -322,7 +321,7 @@ class SetEviction(Struct, frozen=True):
     is_initial: bool = False
 
 
-class SetKeyEvents(Struct, frozen=True):
+class SetKeyEvents(Command[Any], frozen=True):
     """Sets the keyspace notifications that the leader adds to the writes of Redis clients. `flags` has the letters
     of Redis's `notify-keyspace-events`, without `A`. Empty flags turn these notifications off."""
 
@@ -342,7 +341,7 @@ class Offsets(NamedTuple):
         return Offsets(self.boot, self.steady_ms + by_ms, self.wall_ms + by_ms)
 
 
-class SetClocks(Struct, frozen=True):
+class SetClocks(Command[Any], frozen=True):
     """Makes every line except locks expire `outage_ms` earlier, and replaces the offsets of all nodes.
 
     Each item of `offsets` is a node's id followed by its `Offsets`. See `services.cache.local.outages`.

@@ -11,7 +11,7 @@ from sys import intern
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.base.replicated.command import Command
 
 from .commands import (
     COMMANDS,

@@ -8,7 +8,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from mufakat_server.services.base.replicated.envelope import Command, encode_command
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.envelope import encode_command
 
 from .commands import Joined, Piece
 from .used_names import written_names

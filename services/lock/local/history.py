@@ -1,13 +1,13 @@
 """Records the recent numbers of holders and waiters of individual locks, for the charts of the web page."""
 
 from mufakat_server.common.telemetry.item_history import ItemHistory
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.machine import LockMachine
 
 
 class LockHistory(ItemHistory):
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         super().__init__(("holders", "waiting"), (), self._measure, is_current=lambda: node.is_current)
         self._node = node
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from mufakat_server.common.settings.tokens import Prefixes
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.deadlock_detection import DEADLOCK_TOPIC, Deadlock
 
@@ -18,7 +18,7 @@ REMEMBERED_MAX = 100
 class Deadlocks:
     """The last requests that were rejected as deadlocks while this node applied the log."""
 
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._last: deque[Deadlock] = deque(maxlen=REMEMBERED_MAX)
         node.subscribe(DEADLOCK_TOPIC, self._last.appendleft)
 

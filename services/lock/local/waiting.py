@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC
 from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.raft.snapshots.yielding import in_batches
 from mufakat_server.raft.state_machine import VERSION_0
@@ -30,7 +30,7 @@ from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.idempotency import CANCELLED
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
 from ..replicated.machine import LockMachine
@@ -57,7 +57,7 @@ class CancelledRequest(NamedTuple):
     waiter: str
 
 
-def keep_place_ms(node: RaftNode) -> int:
+def keep_place_ms(node: Replica) -> int:
     """Returns `KEEP_PLACE_MS`, or 0 if some member of the group may not support it."""
     return KEEP_PLACE_MS if node.machine.version >= CancelWaits.FIELDS_SINCE["keep_ms"] else 0
 
@@ -126,7 +126,7 @@ class LockWaits:
         background: runs the tasks that outlive a request.
     """
 
-    def __init__(self, node: RaftNode, prefix: str, background: Background) -> None:
+    def __init__(self, node: Replica, prefix: str, background: Background) -> None:
         self._node = node
         self._prefix = prefix
         self._background = background
@@ -233,7 +233,7 @@ class LockWaits:
     def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
         """Returns True if `answer` grants a lock that is already released. This happens only in log version 0,
         where a retry gets the stored grant even after the request was cancelled."""
-        if machine_of(self._node).version > VERSION_0 or "token" not in answer:
+        if self._node.machine.version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]
 

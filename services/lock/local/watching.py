@@ -13,12 +13,13 @@ from hashlib import blake2b
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotKnownToAll, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import from_raft, refused
 from mufakat_server.services.base.api.operation import Event
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..answers import Holders, WatchedHolder
 from ..replicated.machine import LockMachine
@@ -44,7 +45,7 @@ class Watch:
 class LockWatches:
     """The watches of one node."""
 
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         self._by_key: dict[str, list[Watch]] = {}
         self.count = 0

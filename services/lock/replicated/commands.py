@@ -9,10 +9,10 @@ with a default. Durations are in milliseconds of the Raft group's clock. The API
 
 from typing import Any, ClassVar
 
-from msgspec import Struct
+from mufakat_server.services.base.replicated.command import Command
 
 
-class Acquire(Struct, frozen=True):
+class Acquire(Command[Any], frozen=True):
     """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request waits."""
 
     OP: ClassVar[str] = "acquire"
@@ -47,7 +47,7 @@ class Acquire(Struct, frozen=True):
         return (self.key,)
 
 
-class AcquireMany(Struct, frozen=True):
+class AcquireMany(Command[Any], frozen=True):
     """Acquires several locks atomically for `owner`. A request that waits joins the wait lists of all its locks.
     The other fields are as in `Acquire`."""
 
@@ -77,7 +77,7 @@ class AcquireMany(Struct, frozen=True):
         return self.locks[0][1]
 
 
-class Release(Struct, frozen=True):
+class Release(Command[Any], frozen=True):
     """Releases the lock `key` of `owner`. If `token` is given, it must be the fencing token of the hold. With `done`,
     the lock is not granted again for the `period` that it was acquired with."""
 
@@ -91,7 +91,7 @@ class Release(Struct, frozen=True):
     done: bool = False
 
 
-class Renew(Struct, frozen=True):
+class Renew(Command[Any], frozen=True):
     """Makes the hold of `owner` on `key` expire `ttl_ms` from now. With `token`, the hold must have that token."""
 
     OP: ClassVar[str] = "renew"
@@ -104,7 +104,7 @@ class Renew(Struct, frozen=True):
     token: int | None = None
 
 
-class ForceRelease(Struct, frozen=True):
+class ForceRelease(Command[Any], frozen=True):
     """Removes the hold of `owner` on `key`, or all holds on `key` if `owner` is None."""
 
     OP: ClassVar[str] = "force_release"
@@ -113,7 +113,7 @@ class ForceRelease(Struct, frozen=True):
     owner: str | None = None
 
 
-class CancelWait(Struct, frozen=True):
+class CancelWait(Command[Any], frozen=True):
     """Cancels the request with the id `waiter` after its client has disconnected. If the lock was granted in the
     meantime, it is released, unless another request of the same owner shares the hold. For an `AcquireMany`, `key` is
     any of its keys."""
@@ -125,7 +125,7 @@ class CancelWait(Struct, frozen=True):
     waiter: str
 
 
-class CancelWaits(Struct, frozen=True):
+class CancelWaits(Command[Any], frozen=True):
     """Cancels several requests. Each item of `waits` is `(key, owner, waiter)`, as in `CancelWait`.
 
     With `keep_ms`, an owner that has no other request keeps its place in the wait list for that long.
@@ -140,7 +140,7 @@ class CancelWaits(Struct, frozen=True):
     keep_ms: int = 0
 
 
-class DropWaiters(Struct, frozen=True):
+class DropWaiters(Command[Any], frozen=True):
     """Removes the waiting requests that came through `node`, after that node has restarted or become unreachable.
     One command removes at most 1,000 requests. If some remain, the field `more` of the result is true."""
 

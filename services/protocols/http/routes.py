@@ -40,12 +40,12 @@ from mufakat_server.common.net.json_bodies import (
     read_query,
 )
 from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.call import TIMEOUT_DIGITS_MAX, Call
 from mufakat_server.services.base.api.operation import GET, File, Kind, Operation, Right, Text
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
 from .client_addresses import authority_of, client_of
@@ -118,7 +118,7 @@ class HttpCall(Call):
         return self._headers.get(hdrs.ACCEPT, "")
 
     def replicate_at(
-        self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
+        self, node: Replica, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         self.context.sharing.on_command(HTTP)
         return super().replicate_at(node, command, asked, step=step)

@@ -8,9 +8,9 @@ from aiohttp import web
 from multidict import istr
 
 from mufakat_server.common.settings.tokens import Token
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.protocols.http.routes import HttpCall
 from mufakat_server.services.queue import GROUP
 
@@ -57,7 +57,7 @@ class SqsCall(HttpCall):
         return self.key
 
     def replicate_at(
-        self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
+        self, node: Replica, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         return super().replicate_at(node, command, self.fingerprinted or asked, step=step)
 

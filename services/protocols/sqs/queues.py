@@ -6,7 +6,6 @@ from typing import Any
 
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.local.retention import configure_audited
 from mufakat_server.services.queue.replicated.arrivals import FIFO
@@ -112,7 +111,7 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     command = Delete(name, force=True, before_id=_ABOVE_ALL_IDS)
     node = call.node()
     # A delete keeps the rules of the log version in which it starts, even if the version rises before its end.
-    version = machine_of(node).version
+    version = node.machine.version
     result = await run_sweep(call, command)
     check(result)
     if not result["deleted"]:
@@ -122,7 +121,7 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     # If `result` is marked "replayed", the client has retried a completed request, which must not delete again.
     call.key = None
     while "replayed" not in result and version < SWEEP_SCOPE_SINCE and name in store_of(node).queues:
-        version = machine_of(node).version
+        version = node.machine.version
         result = await run_sweep(call, command)
         check(result)
 
@@ -183,7 +182,7 @@ async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes)
     check_queue_result(result)
     new_s = int(params.attributes.get("DelaySeconds", old_s))
     # Amazon applies the new delay of a FIFO queue to the messages that are already in it.
-    if new_s != old_s and queue.name.endswith(FIFO) and machine_of(call.node()).version >= ChangeDelay.SINCE:
+    if new_s != old_s and queue.name.endswith(FIFO) and call.node().machine.version >= ChangeDelay.SINCE:
         check(await run_sweep(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000)))
 
 

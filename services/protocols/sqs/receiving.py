@@ -11,7 +11,6 @@ from typing import Any
 
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.queue.local.consuming import consume, consumer_args, store_of
 from mufakat_server.services.queue.local.metrics import count_deliveries
 from mufakat_server.services.queue.replicated.arrivals import FIFO
@@ -46,7 +45,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     is_fifo = queue.name.endswith(FIFO)
     attempt = params.receive_request_attempt_id if is_fifo else None
     check_id("ReceiveRequestAttemptId", attempt)
-    kind = Receive if machine_of(call.node()).version >= Receive.SINCE else Dequeue
+    kind = Receive if call.node().machine.version >= Receive.SINCE else Dequeue
     # Use ReceiveRequestAttemptId as the idempotency key, so that a retry gets the same messages. Without it, a
     # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()

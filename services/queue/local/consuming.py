@@ -18,11 +18,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated import queries
 from ..replicated.commands import Dequeue, GiveBack, Nack, Pop
@@ -36,7 +35,7 @@ RECHECK_S = 1.0
 ATTEMPTS_MAX = 1_500
 
 
-def store_of(node: RaftNode) -> QueueStore:
+def store_of(node: Replica) -> QueueStore:
     """Returns the queue store of a node. Do not cache the result: installing a snapshot replaces the store."""
     store: QueueStore = node.machine.inner.store
     return store
@@ -45,7 +44,7 @@ def store_of(node: RaftNode) -> QueueStore:
 def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
     """Returns the `Dequeue` fields that identify the consumer. Returns {} while an older node cannot read them."""
     name = consumer or call.asked_from
-    if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
+    if name is None or call.node().machine.version < Dequeue.FIELDS_SINCE["consumer"]:
         return {}
     return {"consumer": name, "node": call.context.node_id}
 
@@ -109,7 +108,7 @@ async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
 
-async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, give_up: float) -> bool:
+async def wait_ready(call: Call, node: Replica, queue: str, waiter: Waiter, give_up: float) -> bool:
     """Waits until a message may be ready. Returns False if the time is over or the client has disconnected."""
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
         if await waiter.wait_woken(min(left_s, RECHECK_S)):
@@ -147,7 +146,7 @@ def unseen(delivery: tuple[int, str]) -> Nack:
 class UndeliveredMessages(Cancellations[tuple[int, str]]):
     """Requeues messages that were delivered in the log but never reached their client."""
 
-    def __init__(self, node: RaftNode, background: Background) -> None:
+    def __init__(self, node: Replica, background: Background) -> None:
         super().__init__(node, GiveBack, unseen, background)
 
     def requeue(self, result: dict[str, Any]) -> None:

@@ -14,11 +14,10 @@ from msgspec.structs import replace
 from mufakat_server.common.clock import since_1970_ms
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..bodies import NewMessage
 from ..replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
@@ -48,7 +47,7 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
     # Do not store a date that has passed. Its message would stay delayed until the next `ReachDate`, and later
     # messages of the same message group (an ordered group, as in SQS FIFO) could be delivered before it.
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
-    if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
+    if node.machine.version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)
     result = await call.replicate_at(node, command, original)
     if not result["ok"]:
@@ -78,7 +77,7 @@ def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
     return replace(command, dates_ms=tuple(dates_ms))
 
 
-async def report_dates(context: NodeContext, node: RaftNode) -> None:
+async def report_dates(context: NodeContext, node: Replica) -> None:
     """Proposes a `ReachDate` whenever a date is reached and this node is the leader. Runs until the node stops."""
     changed = asyncio.Event()
     node.subscribe(DATES_TOPIC, lambda _: changed.set())

@@ -3,7 +3,7 @@
 from itertools import islice
 
 from mufakat_server.common.telemetry.item_history import ItemHistory
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.life_cycle import QueueStore
 from ..replicated.queries import dead_letters
@@ -16,7 +16,7 @@ _COUNTERS = ("enqueued_per_s", "delivered_per_s", "acknowledged_per_s")
 
 
 class QueueHistory(ItemHistory):
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         super().__init__(
             _GAUGES, _COUNTERS, self._measure, is_current=lambda: node.is_current,
             selected=lambda: islice(self._store.queues, QUEUES_RECORDED_MAX),

@@ -20,11 +20,10 @@ import msgspec
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.cancellations import Cancellations
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..answers import Message, with_raw_payloads
 from ..replicated import queries
@@ -47,7 +46,7 @@ Delivery = tuple[int, str, int]
 class AbandonedDeliveries(Cancellations[Delivery]):
     """Requeues the unacknowledged messages of consumers that disconnected from this node."""
 
-    def __init__(self, node: RaftNode, background: Background) -> None:
+    def __init__(self, node: Replica, background: Background) -> None:
         super().__init__(node, self._give_back, lambda delivery: unseen(delivery[:2]), background)
         #: The deliveries of broken connections that are still in their grace period.
         self._in_grace_period: dict[Unacked, None] = {}
@@ -73,7 +72,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
                 self.add(delivery[:2], delivery)
 
     def _give_back(self, deliveries: tuple[Delivery, ...]) -> GiveBack:
-        version = machine_of(self._node).version
+        version = self._node.machine.version
         # Make these deliveries count towards `max_deliveries`, but only if all nodes support the field for that.
         seen = version >= GiveBack.FIELDS_SINCE["seen"]
         due_ms = tuple(due_ms for _, _, due_ms in deliveries)
@@ -87,7 +86,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
 class Unacked:
     """The unacknowledged deliveries of all subscriptions of one connection, as far as this node knows."""
 
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         #: Maps a message id to its receipt and the end of its visibility timeout.
         self._unacked: dict[int, tuple[str, int]] = {}

@@ -14,9 +14,10 @@ from contextlib import contextmanager
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.replicated.replica import Replica
 
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
@@ -66,7 +67,7 @@ class Waiter:
 class WaitList:
     """The consumers that wait for one queue. They are woken in order of arrival."""
 
-    def __init__(self, node: RaftNode, queue: str, waking: LoopBudget) -> None:
+    def __init__(self, node: Replica, queue: str, waking: LoopBudget) -> None:
         self.waking = waking
         self.waiters: dict[int, Waiter] = {}
         #: Sequence numbers of the sleeping consumers.
@@ -100,7 +101,7 @@ class WaitList:
 
 
 class WaitLists:
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)

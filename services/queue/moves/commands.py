@@ -1,11 +1,11 @@
 """Log commands that move messages between queues. The format rules in `services.queue.replicated.commands` apply."""
 
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
-from msgspec import Struct
+from mufakat_server.services.base.replicated.command import Command
 
 
-class Move(Struct, frozen=True):
+class Move(Command[Any], frozen=True):
     """Starts a *move* of the messages that are ready now. The leader then proposes a command for each batch."""
 
     OP: ClassVar[str] = "move"
@@ -29,7 +29,7 @@ class Step(NamedTuple):
     count_max: int
 
 
-class MoveOn(Struct, frozen=True):
+class MoveOn(Command[Any], frozen=True):
     """Runs one step for each of several moves."""
 
     OP: ClassVar[str] = "move_on"
@@ -37,7 +37,7 @@ class MoveOn(Struct, frozen=True):
     steps: tuple[Step, ...]
 
 
-class CancelMove(Struct, frozen=True):
+class CancelMove(Command[Any], frozen=True):
     """Stops a move. Messages that were already moved stay in the target queue."""
 
     OP: ClassVar[str] = "cancel_move"

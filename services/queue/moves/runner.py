@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
 from ..replicated.life_cycle import QueueStore
@@ -27,7 +27,7 @@ STEP_S = 0.1
 POLL_S = 0.5
 
 
-async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
+async def carry_out_moves(context: NodeContext, node: Replica) -> None:
     """Proposes steps while this node is the leader. Runs until the node stops."""
     pace = RateLimiter()
     clock = asyncio.get_running_loop().time

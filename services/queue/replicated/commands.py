@@ -11,7 +11,7 @@ never parsed. A receipt identifies one delivery of a message; None means the cur
 
 from typing import Any, ClassVar
 
-from msgspec import Struct
+from mufakat_server.services.base.replicated.command import Command
 
 #: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Duplicates (same `dedup_id`) are
 #: dropped for a time that the queue sets. With `until_done`, they are dropped until this message is removed or dead.
@@ -21,7 +21,7 @@ More = tuple[str, str, bool, bytes]
 NewFields = tuple[str, bytes, int, int, int]
 
 
-class Enqueue(Struct, frozen=True):
+class Enqueue(Command[Any], frozen=True):
     """Enqueues one message. Creates the queue if necessary."""
 
     OP: ClassVar[str] = "enq"
@@ -44,7 +44,7 @@ class Enqueue(Struct, frozen=True):
     date_ms: int = 0
 
 
-class EnqueueBatch(Struct, frozen=True):
+class EnqueueBatch(Command[Any], frozen=True):
     """Enqueues several messages atomically."""
 
     OP: ClassVar[str] = "enq_batch"
@@ -59,7 +59,7 @@ class EnqueueBatch(Struct, frozen=True):
     dates_ms: tuple[int, ...] = ()
 
 
-class ReachDate(Struct, frozen=True):
+class ReachDate(Command[Any], frozen=True):
     """Reports the leader's wall clock. A limited number of messages whose `date_ms` has passed become ready.
 
     The state machine does not remember this time, so a wrong clock cannot make later messages ready too early.
@@ -71,7 +71,7 @@ class ReachDate(Struct, frozen=True):
     wall_ms: int
 
 
-class Dequeue(Struct, frozen=True):
+class Dequeue(Command[Any], frozen=True):
     """Delivers up to `max` messages. Each stays hidden until an ack, a nack or the end of `visibility_ms`."""
 
     OP: ClassVar[str] = "deq"
@@ -99,7 +99,7 @@ class Receive(Dequeue, frozen=True):
     SINCE: ClassVar[int] = 8
 
 
-class Pop(Struct, frozen=True):
+class Pop(Command[Any], frozen=True):
     """Delivers one message and acknowledges it in the same step."""
 
     OP: ClassVar[str] = "pop"
@@ -108,7 +108,7 @@ class Pop(Struct, frozen=True):
     waits: bool = False
 
 
-class Ack(Struct, frozen=True):
+class Ack(Command[Any], frozen=True):
     """Acknowledges a message, which removes it."""
 
     OP: ClassVar[str] = "ack"
@@ -116,7 +116,7 @@ class Ack(Struct, frozen=True):
     receipt: str | None = None
 
 
-class AckBatch(Struct, frozen=True):
+class AckBatch(Command[Any], frozen=True):
     """Acknowledges several messages. Each succeeds or fails separately."""
 
     OP: ClassVar[str] = "ack_batch"
@@ -124,7 +124,7 @@ class AckBatch(Struct, frozen=True):
     messages: tuple[tuple[int, str | None], ...]
 
 
-class AckThen(Struct, frozen=True):
+class AckThen(Command[Any], frozen=True):
     """Acknowledges a message and enqueues follow-up messages atomically."""
 
     OP: ClassVar[str] = "ack_then"
@@ -139,7 +139,7 @@ class AckThen(Struct, frozen=True):
     dates_ms: tuple[int, ...] = ()
 
 
-class Nack(Struct, frozen=True):
+class Nack(Command[Any], frozen=True):
     """Requeues a message at the front after `delay_ms`. If that is 0, the queue's retry backoff sets the delay."""
 
     OP: ClassVar[str] = "nack"
@@ -154,7 +154,7 @@ class Nack(Struct, frozen=True):
     reason: str = ""
 
 
-class GiveBack(Struct, frozen=True):
+class GiveBack(Command[Any], frozen=True):
     """Requeues the messages of disconnected consumers. With `seen`, the deliveries count towards `max_deliveries`."""
 
     OP: ClassVar[str] = "give_back"
@@ -169,7 +169,7 @@ class GiveBack(Struct, frozen=True):
     due_ms: tuple[int, ...] = ()
 
 
-class Extend(Struct, frozen=True):
+class Extend(Command[Any], frozen=True):
     """Keeps a message in flight until `visibility_ms` from now."""
 
     OP: ClassVar[str] = "extend"
@@ -182,7 +182,7 @@ class Extend(Struct, frozen=True):
     last_attempt: bool | None = None
 
 
-class Reject(Struct, frozen=True):
+class Reject(Command[Any], frozen=True):
     """Turns an in-flight message into a dead letter immediately."""
 
     OP: ClassVar[str] = "reject"
@@ -193,7 +193,7 @@ class Reject(Struct, frozen=True):
     reason: str = ""
 
 
-class Cancel(Struct, frozen=True):
+class Cancel(Command[Any], frozen=True):
     """Cancels messages. A message in flight is removed when its delivery ends."""
 
     OP: ClassVar[str] = "cancel"
@@ -201,7 +201,7 @@ class Cancel(Struct, frozen=True):
     msg_ids: tuple[int, ...]
 
 
-class Configure(Struct, frozen=True):
+class Configure(Command[Any], frozen=True):
     """Changes the settings of a queue, and creates the queue if necessary. None leaves a setting unchanged."""
 
     OP: ClassVar[str] = "config"
@@ -233,7 +233,7 @@ class Configure(Struct, frozen=True):
     begins: bool | None = None
 
 
-class ChangeDelay(Struct, frozen=True):
+class ChangeDelay(Command[Any], frozen=True):
     """Changes the delay of a queue's messages from `old_ms` to `new_ms`, measured from when each was enqueued.
 
     One log entry checks a limited number of messages, so a large queue needs several entries.
@@ -249,7 +249,7 @@ class ChangeDelay(Struct, frozen=True):
     after_id: int = 0
 
 
-class Redrive(Struct, frozen=True):
+class Redrive(Command[Any], frozen=True):
     """Requeues a limited number of dead letters as if they were new messages."""
 
     OP: ClassVar[str] = "redrive"
@@ -264,7 +264,7 @@ class Redrive(Struct, frozen=True):
     after_id: int = 0
 
 
-class Purge(Struct, frozen=True):
+class Purge(Command[Any], frozen=True):
     """Removes a limited number of messages in the given states from a queue."""
 
     OP: ClassVar[str] = "purge"
@@ -278,7 +278,7 @@ class Purge(Struct, frozen=True):
     after_id: int = 0
 
 
-class Delete(Struct, frozen=True):
+class Delete(Command[Any], frozen=True):
     """Removes messages like `Purge`. The entry that empties the queue also deletes it, with settings and counters.
 
     As the step of a sweep with a scope, the first entry deletes the queue (see `sweeps.scope`).

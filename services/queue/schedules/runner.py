@@ -18,11 +18,10 @@ import msgspec
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.snapshots.yielding import in_slices
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
 from .commands import Fire, Firing
@@ -54,7 +53,7 @@ NAME_HEADER, DUE_HEADER = "mufakat.schedule", "mufakat.due"
 log = SparseLog(get_logger("services.queue.node.firing"))
 
 
-async def run_schedules(context: NodeContext, node: RaftNode) -> None:
+async def run_schedules(context: NodeContext, node: Replica) -> None:
     await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
 
@@ -76,7 +75,7 @@ class FiringPeriod:
         return self._since_ms
 
 
-async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
+async def fire_schedules(context: NodeContext, node: Replica) -> None:
     """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
     period, times = FiringPeriod(), SharedTimes()
     while True:
@@ -92,7 +91,7 @@ async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
         await asyncio.sleep(min(until_s, aligned(POLL_S)) if until_s > 0 else POLL_S)
 
 
-async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
+async def _fire_due(node: Replica, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
     """Proposes firings for the due schedules, and returns True if at least one proposal succeeded.
 
     Several entries are proposed concurrently, so that they wait for the disk writes together.
@@ -101,7 +100,7 @@ async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTim
     proposals: list[asyncio.Task[bool]] = []
     while due and len(proposals) < PROPOSALS_MAX:
         firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times))])
-        headers = headers_of(due, firings) if machine_of(node).version >= Fire.FIELDS_SINCE["headers"] else ()
+        headers = headers_of(due, firings) if node.machine.version >= Fire.FIELDS_SINCE["headers"] else ()
         del due[: len(firings)]
         proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + RETRY_MS, headers))))
         # Let other tasks run between two entries.
@@ -118,7 +117,7 @@ def headers_of(schedules: Iterable[Scheduled], firings: Iterable[Firing]) -> tup
     )
 
 
-async def _try_propose(node: RaftNode, command: Fire) -> bool:
+async def _try_propose(node: Replica, command: Fire) -> bool:
     with suppress(RaftError):
         await propose(node, command)
         return True
@@ -181,7 +180,7 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
         due_ms = times.after(due_ms)
 
 
-async def review_schedules(context: NodeContext, node: RaftNode) -> None:
+async def review_schedules(context: NodeContext, node: Replica) -> None:
     """Recomputes all due times after an election or a clock change. The stored times may be based on a different
     clock or time zone database."""
     known_ms: int | None = None
@@ -196,7 +195,7 @@ async def review_schedules(context: NodeContext, node: RaftNode) -> None:
         await asyncio.sleep(aligned(POLL_S))
 
 
-async def _review_all(context: NodeContext, node: RaftNode) -> None:
+async def _review_all(context: NodeContext, node: Replica) -> None:
     last, times = "", SharedTimes()
     while node.leads and (some := [*islice(store_of(node).schedules.named("", last), REVIEWED_MAX)]):
         now_ms = context.environment.wall_ms()

@@ -2,8 +2,10 @@
 
 from typing import Any, ClassVar
 
-from msgspec import Struct, convert
+from msgspec import convert
 from msgspec.structs import replace
+
+from mufakat_server.services.base.replicated.command import Command
 
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 
@@ -15,7 +17,7 @@ COUNTED: dict[type[SweepStep], str] = {Purge: "purged", Delete: "purged", Redriv
 _BY_OP = {each.OP: each for each in COUNTED}
 
 
-class StartSweep(Struct, frozen=True):
+class StartSweep(Command[Any], frozen=True):
     """Runs the first step of a sweep. If more steps are needed, records the sweep and returns its `sweep_id`."""
 
     OP: ClassVar[str] = "start_sweep"
@@ -25,7 +27,7 @@ class StartSweep(Struct, frozen=True):
     fields: tuple[Any, ...]
 
 
-class ContinueSweep(Struct, frozen=True):
+class ContinueSweep(Command[Any], frozen=True):
     """Runs the next step of a recorded sweep, unless it has ended. Any node can propose this at any time."""
 
     OP: ClassVar[str] = "continue_sweep"

@@ -15,10 +15,9 @@ from msgspec.structs import astuple
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.machine import machine_of
+from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
 from ..replicated.commands import Delete, Purge, Redrive
@@ -31,7 +30,7 @@ RETRY_S_MAX = 10.0
 RETRY_PAUSE_S = 0.1
 
 
-async def finish_sweeps(node: RaftNode) -> None:
+async def finish_sweeps(node: Replica) -> None:
     """Proposes a step of each running sweep in turn while this node is the leader. Runs until the node stops."""
     while True:
         with suppress(RaftError):
@@ -48,7 +47,7 @@ async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) ->
     with the same idempotency key joins the sweep of the first attempt.
     """
     node, counted = call.node(), COUNTED[type(step)]
-    if machine_of(node).version >= StartSweep.SINCE:
+    if node.machine.version >= StartSweep.SINCE:
         if isinstance(step, Purge):
             await _wait_redrives(call, step.queue)
         result = await call.replicate_at(node, StartSweep(step.OP, astuple(step)), step)
@@ -71,7 +70,7 @@ async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) ->
 async def wait_old_deletes(call: Call, name: str) -> None:
     """Waits for the deletes of a queue that have no scope. Their last step would erase the settings of the queue."""
     node = call.node()
-    if StartSweep.SINCE <= machine_of(node).version < SWEEP_SCOPE_SINCE:
+    if StartSweep.SINCE <= node.machine.version < SWEEP_SCOPE_SINCE:
         # Another node may just have started such a delete.
         await call.linearizable()
     for sweep in store_of(node).sweeps.of(name):
@@ -95,7 +94,7 @@ async def _wait_earlier(call: Call, sweep: SweepRecord) -> None:
         await call.replicate_without_key(ContinueSweep(sweep.id))
 
 
-async def _wait_end(node: RaftNode, result: dict[str, Any], counted: str) -> dict[str, Any]:
+async def _wait_end(node: Replica, result: dict[str, Any], counted: str) -> dict[str, Any]:
     sweep_id = int(result.pop("sweep_id"))
     del result["count"]
     while (sweep := store_of(node).sweeps.get(sweep_id)) is not None:

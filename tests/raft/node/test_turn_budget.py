@@ -17,7 +17,8 @@ from mufakat_server.raft.core.types import Configuration
 from mufakat_server.raft.driver import TURN_WORK_MAX, Driver
 from mufakat_server.raft.errors import NoLeader, RaftError
 from mufakat_server.raft.peer_messages import PeerMessage
-from mufakat_server.services.base.replicated.envelope import Command, encode_command
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine, ServiceMachine
 from mufakat_server.services.cache.local.change_feed import Changes
 from mufakat_server.services.cache.local.coherence import Coherence

@@ -8,7 +8,7 @@ from mufakat_server.services.base.replicated.idempotency import (
     KEEP_MS,
     ROW_OVERHEAD_BYTES,
     IdempotencyTable,
-    answer_of,
+    result_of,
 )
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.queue.replicated.commands import Enqueue, Pop
@@ -61,7 +61,7 @@ def test_an_oversized_response_is_stored_as_a_placeholder():
 
     kept(table, "k", {"ok": True, "item": b"x" * MESSAGE_BYTES_MAX})
 
-    assert answer_of(table.find("k", 0)) == {"ok": True, "answer": "not_kept"}
+    assert result_of(table.find("k", 0)) == {"ok": True, "answer": "not_kept"}
 
 
 def test_an_expired_key_counts_as_new_before_it_is_removed(monkeypatch):

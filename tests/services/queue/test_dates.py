@@ -10,7 +10,6 @@ from aiohttp import ClientSession
 
 import mufakat
 from mufakat.testing import simulated_cluster
-from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.replicated import delays
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, ReachDate
@@ -49,7 +48,7 @@ def play(story: Callable[[SimulatedCluster], Awaitable[None]]) -> None:
         nodes = cluster.world.nodes.values()
 
         def is_upgraded() -> bool:
-            return all(node.context and machine_of(node.context.nodes["queue"]).version == KNOWN for node in nodes)
+            return all(node.context and node.context.nodes["queue"].machine.version == KNOWN for node in nodes)
 
         cluster.world.until(is_upgraded, 60, "the newest version is in force")
         cluster.run(story(cluster))

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.machine import machine_of
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.schedules import runner as firing
@@ -93,7 +92,7 @@ def test_each_schedule_fires_once_if_the_leader_is_killed(monkeypatch):
         leader = leader_of(world)
         assert leader is not None and leader.context is not None and leader.process is not None
         replica = leader.context.nodes["queue"]
-        world.until(lambda: machine_of(replica).version == KNOWN, 60, "all nodes know schedules")
+        world.until(lambda: replica.machine.version == KNOWN, 60, "all nodes know schedules")
         due_ms = leader.context.environment.wall_ms() + 5_000
 
         async def schedule() -> None:

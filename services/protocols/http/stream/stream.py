@@ -31,7 +31,6 @@ from mufakat_server.common.shielding import shield
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
 from mufakat_server.raft.errors import NoLeader, NoQuorum
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuota
 from mufakat_server.raft.snapshots.yielding import in_batches
 from mufakat_server.services.base.api.call import CREDIT_MAX, Call
@@ -39,7 +38,8 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.parts import Parts
-from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
 from ..client_addresses import authority_of
@@ -135,7 +135,7 @@ class StreamCall(Call):
         return "application/json"
 
     def replicate_at(
-        self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
+        self, node: Replica, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         return self._with_flow_control(node, partial(super().replicate_at, node, command, asked, step=step))
 
@@ -163,7 +163,7 @@ class StreamCall(Call):
         self._stream.on_disconnect(do)
 
     async def _with_flow_control(
-        self, node: RaftNode, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]
+        self, node: Replica, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]
     ) -> dict[str, Any]:
         """Runs `propose` once flow control allows this stream to propose another command."""
         quota = self._stream.quota_of(self.group)

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Mapping, Set
 from typing import Any, Protocol
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.limits import text_bytes
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
@@ -109,7 +109,7 @@ class TrackedClient:
 
 
 class Tracking:
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         self._clients: set[TrackedClient] = set()
         self._broadcasts: set[TrackedClient] = set()

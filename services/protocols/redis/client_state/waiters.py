@@ -15,8 +15,9 @@ from typing import NamedTuple
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.line import Transition
@@ -100,7 +101,7 @@ class _Queue:
 
 
 class Waiters:
-    def __init__(self, node: RaftNode, subscription_table: SubscriptionTable) -> None:
+    def __init__(self, node: Replica, subscription_table: SubscriptionTable) -> None:
         self._node = node
         self._subscription_table = subscription_table
         #: Key -> `(kind, group)` -> queue.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.cache.replicated.tables.removals import TRANSIENT_TOPIC
@@ -27,7 +27,7 @@ class Watch:
 
 
 class Watches:
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         self._by_missing_key: dict[str, set[Watch]] = {}
         #: Functions that unsubscribe from the node's events. Empty while no missing key is watched.

@@ -8,8 +8,8 @@ ignored.
 from collections.abc import Callable
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SUBSCRIPTIONS_TOPIC
@@ -18,7 +18,7 @@ from ..resp.glob_patterns import PatternIndex
 
 
 class Subscribers:
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         #: The patterns of all nodes.
         self._patterns = PatternIndex()

@@ -15,7 +15,7 @@ from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Right
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.envelope import Command
+from mufakat_server.services.base.replicated.command import Command, ResultT
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.base.replicated.versions import newest, since
 from mufakat_server.services.cache import GROUP
@@ -88,17 +88,17 @@ class RedisCall(Call):
     def is_disconnected(self) -> bool:
         return self.is_gone
 
-    async def replicate(self, command: Command, *, step: int = 0, group: str = "") -> dict[str, Any]:
+    async def replicate(self, command: Command[ResultT], *, step: int = 0) -> ResultT:
         version = self.node().machine.version
         if newest[type(command)] > version and since(command) > version:
             await self.wait_for_version(since(command))
-        return await self._once_admitted(partial(super().replicate, command, step=step, group=group))
+        return await self._once_admitted(partial(super().replicate, command, step=step))
 
-    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+    def replicate_without_key(self, command: Command[ResultT]) -> Coroutine[Any, Any, ResultT]:
         return self._once_admitted(partial(super().replicate_without_key, command))
 
-    async def linearizable(self, group: str = "") -> Any:
-        return await self._once_admitted(partial(super().linearizable, group))
+    async def linearizable(self) -> Any:
+        return await self._once_admitted(super().linearizable)
 
     async def _once_admitted(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Waits while other clients overload the node and the log advances. Redis clients do not retry by

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.requests.deadlines import ENDLESS
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
 from ..resp.replies import OK, Encoded, RedisError, encode
@@ -25,7 +25,7 @@ _EXPIRED = RedisError("ERR the command was executed, but its key expired before 
 _OK, _ONE = b"+OK\r\n", b":1\r\n"
 
 
-async def catch_up(node: RaftNode) -> bool:
+async def catch_up(node: Replica) -> bool:
     """Updates the replica and the estimate of the cluster time after a pause. Returns False if that fails."""
     try:
         await node.read_index(ENDLESS)
@@ -34,7 +34,7 @@ async def catch_up(node: RaftNode) -> bool:
     return True
 
 
-def is_lost(node: RaftNode, replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool) -> bool:
+def is_lost(node: Replica, replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool) -> bool:
     """Returns True if `outcome` must not report success. `waited_ms` is the local time since it was sent."""
     if each.ttl_ms > (node.cluster_time_ms() - replied.time_ms if is_current else waited_ms):
         return False

@@ -6,7 +6,7 @@ has lost against a command of another protocol reserves its keys until it has ru
 
 from collections.abc import Iterable, Sequence
 
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated.commands import Invalidate, Joined, decode
 from mufakat_server.services.cache.replicated.large_commits import LargeCommitStore
@@ -21,7 +21,7 @@ LISTINGS_MAX = 64
 
 
 class Reservations:
-    def __init__(self, node: RaftNode) -> None:
+    def __init__(self, node: Replica) -> None:
         self._node = node
         self._store: LargeCommitStore = node.machine.inner
         #: The keys and tags of the batches that run again.

@@ -1,0 +1,54 @@
+"""Defines the base types of the commands of all state machines, and of their results.
+
+    class ReleaseResult(CommandResult, total=False):
+        token: int
+
+    class Release(Command[ReleaseResult], frozen=True):
+        OP: ClassVar[str] = "release"
+
+A result is a plain dict, because it is stored for retries (`idempotency`). The fields that a result type adds are
+optional: a rejection lacks most of them, and an older release may have stored the result.
+"""
+
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic, Required, Self, TypedDict
+
+from msgspec import Struct
+from typing_extensions import TypeVar
+
+from mufakat_server.raft.state_machine import ApplyContext
+
+
+class CommandResult(TypedDict, total=False):
+    """The fields that the result of any command can have."""
+
+    ok: Required[bool]
+    #: If `ok` is false: a code for programs, and possibly a text for people.
+    reason: str
+    detail: str
+    #: True if this is the stored result for a repeated idempotency key.
+    replayed: bool
+    #: "not_kept" if the result was too large to store. A replayed result then lacks the fields of its command.
+    answer: str
+    #: True if the request waits, for example for a lock. An event reports the outcome later.
+    waiting: bool
+    #: The id under which the request waits, if it is not the id in the command.
+    waiter: str
+
+
+ResultT = TypeVar("ResultT", bound=CommandResult, default=CommandResult, covariant=True)
+#: Applies the commands of one class.
+Handler = Callable[[ApplyContext, Any], CommandResult]
+
+
+class Command(Struct, Generic[ResultT], frozen=True):
+    """A command whose result has the type `ResultT`. msgpack must be able to encode its fields."""
+
+    #: Identifies the class of the command on disk.
+    OP: ClassVar[str]
+
+    @classmethod
+    def handled_by(cls, handler: Callable[[ApplyContext, Self], ResultT]) -> tuple[type["Command"], Handler]:
+        """Returns an item for a state machine's table of handlers. The type checker compares the signature of
+        `handler` with this command and its result, which it cannot do in a dict literal."""
+        return cls, handler
