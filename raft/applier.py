@@ -10,19 +10,21 @@ from math import inf
 from typing import Any
 
 from .core.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from .hooks import Timing
 from .state_machine import ApplyContext, StateMachine
 
-#: If applying an entry takes longer than this, `on_slow` is called. Applying blocks the event loop, so a leader
-#: sends no heartbeats meanwhile. Its followers elect another leader if that lasts for an election timeout.
+#: If applying an entry takes longer than this, it is reported as slow. Applying blocks the event loop, so a
+#: leader sends no heartbeats meanwhile. Its followers elect another leader if that lasts for an election timeout.
 SLOW_SECONDS = 0.05
 
 #: The index, term and result of an applied entry. An entry without a command has the result None.
-Answer = tuple[Index, Term, Any]
+AppliedEntry = tuple[Index, Term, Any]
 
 
 class Applier:
-    def __init__(self, machine: StateMachine, *, start: SnapshotMeta) -> None:
+    def __init__(self, machine: StateMachine, timing: Timing, *, start: SnapshotMeta) -> None:
         self._machine = machine
+        self._timing = timing
         self._listeners: dict[str, tuple[Callable[[Any], None], ...]] = {}
         #: Index and cluster time of the last applied entry.
         self.applied_index: Index = start.index
@@ -31,28 +33,24 @@ class Applier:
         self.last_work = 0
         #: Sums of that cost: `turn_work` in the current iteration of the Raft loop, `work` since the node started.
         self.turn_work = self.work = 0
-        #: The clock that measures how long an entry takes, in seconds.
-        self.stopwatch_s: Callable[[], float] = float
-        #: Called with the duration of each entry.
-        self.observe_seconds: Callable[[float], object] = float
-        #: Called with the entry and its duration if it took longer than `SLOW_SECONDS`.
-        self.on_slow: Callable[[Entry, float], None] = lambda entry, seconds: None
 
-    def apply(self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()) -> list[Answer]:
+    def apply(
+        self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()
+    ) -> list[AppliedEntry]:
         """Pops and applies entries until `turn_work` reaches `work_max`. Returns the results of the entries whose
         index is in `asked`."""
         machine, listeners = self._machine, self._listeners
-        stopwatch_s, observe_seconds = self.stopwatch_s, self.observe_seconds
-        answers: list[Answer] = []
+        stopwatch_s, observe_seconds = self._timing.stopwatch_s, self._timing.observe_apply_seconds
+        applied: list[AppliedEntry] = []
         while entries and self.turn_work < work_max:
             entry = entries.popleft()
             index = entry.index
             assert index == self.applied_index + 1, "entries are applied in order, each once"
             context = ApplyContext(index, entry.time_ms)
             began_s = stopwatch_s()
-            answer = None
+            result = None
             if entry.kind is EntryKind.COMMAND:
-                answer = machine.apply(context, entry.data)
+                result = machine.apply(context, entry.data)
             else:
                 machine.advance(context)
             self.last_work = 1 + len(context.events) + context.work
@@ -66,10 +64,10 @@ class Applier:
             seconds = stopwatch_s() - began_s
             observe_seconds(seconds)
             if seconds > SLOW_SECONDS:
-                self.on_slow(entry, seconds)
+                self._timing.on_slow_entry(entry, seconds)
             if index in asked:
-                answers.append((index, entry.term, answer))
-        return answers
+                applied.append((index, entry.term, result))
+        return applied
 
     def announce(self, topic: str, body: Any) -> None:
         for listener in self._listeners.get(topic, ()):

@@ -75,8 +75,8 @@ class DiskQueue:
         storage: Storage,
         *,
         on_fatal: Callable[[BaseException], None],
-        on_full: Callable[[bool], None] | None = None,
-        on_batch: Callable[[float], None] | None = None,
+        on_full: Callable[[bool], None],
+        on_batch: Callable[[float], object],
         batch_bytes_max: int = BATCH_BYTES_MAX,
         seal_after_seconds: float = SEAL_AFTER_SECONDS,
         full_retry_seconds: float = FULL_RETRY_SECONDS,
@@ -91,8 +91,8 @@ class DiskQueue:
         #: Creates threads, queues and events. Simulations replace it.
         self.threads = threads
         self._on_fatal = on_fatal
-        self._on_full = on_full or (lambda full: None)
-        self._on_batch = on_batch or (lambda seconds: None)
+        self._on_full = on_full
+        self._on_batch = on_batch
         self._batch_bytes_max = batch_bytes_max
         self._seal_after_seconds = seal_after_seconds
         self._full_retry_seconds = full_retry_seconds

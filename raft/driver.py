@@ -27,6 +27,7 @@ from .core.raft import RaftCore
 from .core.ready import EMPTY_READY, Persist, Ready
 from .core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
 from .errors import NoQuorum, RaftError
+from .hooks import ServiceHooks, Timing
 from .peer_messages import Forward, ForwardReply, PeerMessage
 from .requests.deadlines import Deadlines
 from .requests.proposals import Proposals
@@ -54,31 +55,29 @@ class Driver(ABC, Generic[StateMachineT]):
 
     #: True after a start, until the state machine has loaded the snapshot and the entries from the disk.
     is_loading = False
+    # The constructor of a subclass must set these two, because their owners need the replica. They have no defaults.
+    service: ServiceHooks
+    #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
+    maybe_take_snapshot: Callable[[], object]
 
     def __init__(
-        self, core: RaftCore, machine: StateMachineT, clock_ms: Callable[[], int], random: Random = SYSTEM_RANDOM
+        self,
+        core: RaftCore,
+        machine: StateMachineT,
+        timing: Timing,
+        clock_ms: Callable[[], int],
+        random: Random = SYSTEM_RANDOM,
     ) -> None:
         self.id: NodeId = core.config.id
         self.core = core
         self.machine = machine
-        self.applier = Applier(machine, start=core.log.snapshot)
-        self.proposals = Proposals(core, self.send, random)
+        self.applier = Applier(machine, timing, start=core.log.snapshot)
+        self.proposals = Proposals(core, self.send, machine.join, random)
         self.reads = ReadIndexClient(clock_ms, random)
         self.deadlines = Deadlines(core, clock_ms, self.has_majority, self.wake)
-        #: Set only if nodes may serve cached reads (read leases). Tracks writes that wait for cache invalidation.
-        self.withheld: Withheld | None = None
         self.released = ReleaseWaits(core, self._want_release)
-        #: Set by the application. Counts local clients that wait for another client's write, such as an unlock.
-        self.count_waiting: Callable[[], int] = lambda: 0
-        #: With `core.opens_late`: called in each turn of a leader that has applied the entries of all earlier terms,
-        #: until the application calls `core.open_term`.
-        self.on_unopened_term: Callable[[], None] = lambda: None
         #: Functions that each turn calls with its time. The entries that they append leave in the same turn.
         self.turn_hooks: dict[Callable[[int], None], None] = {}
-        #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
-        self.maybe_take_snapshot: Callable[[], object] = lambda: None
-        #: Returns the error for a timed-out read if this node is still loading its state, otherwise None.
-        self.why_loading: Callable[[], RaftError | None] = lambda: None
         #: The last log index that a turn saw, and the time at which that index changed.
         self._last_index = core.log.last_index
         self._grown_ms = clock_ms()
@@ -118,6 +117,10 @@ class Driver(ABC, Generic[StateMachineT]):
     def why_no_leader(self) -> RaftError:
         """Returns the error for a request that found no leader in time."""
 
+    @abstractmethod
+    def why_loading(self) -> RaftError | None:
+        """Returns the error for a timed-out read if this node is still loading its state, otherwise None."""
+
     def has_majority(self) -> bool:
         """Returns False if this node knows that it cannot reach a majority of the voters."""
         return not isinstance(self.why_no_leader(), NoQuorum)
@@ -152,8 +155,8 @@ class Driver(ABC, Generic[StateMachineT]):
             self.proposals.feed(now_ms)
         if self.reads.count:
             self.reads.ask(core, now_ms)
-        if self.withheld is not None:
-            self._apply_committed(self.withheld)
+        if self.service.withheld is not None:
+            self._apply_committed(self.service.withheld)
         if self.turn_hooks:
             for hook in tuple(self.turn_hooks):
                 hook(now_ms)
@@ -167,7 +170,8 @@ class Driver(ABC, Generic[StateMachineT]):
         if state.role is Role.LEADER:
             if core.opening_index == NOT_OPEN and self.applier.applied_index >= core.term_start_index:
                 self.applier.announce(OPENING_TOPIC, None)
-                self.on_unopened_term()
+                assert self.service.opening is not None, "only a service with `opening` leaves a term unopened"
+                self.service.opening.on_unopened_term()
             self._maybe_advance(now_ms)
         if self.proposals.count or self.reads.count:
             self.expire(now_ms)
@@ -232,7 +236,7 @@ class Driver(ABC, Generic[StateMachineT]):
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
         is_forgotten = now_ms - self._commit_wanted_ms >= NOTIFY_MS // 2
-        if (was_quiet or is_forgotten) and self.core.state.role is Role.FOLLOWER and self.count_waiting():
+        if (was_quiet or is_forgotten) and self.core.state.role is Role.FOLLOWER and self.service.count_waiting():
             self._commit_wanted_ms = now_ms
             self.proposals.want_commit()
 
@@ -270,7 +274,7 @@ class Driver(ABC, Generic[StateMachineT]):
                 # Entries after the snapshot cannot be applied until the snapshot is installed and restored.
                 self._awaiting_snapshot = ready.persist.snapshot
         self._to_apply.extend(ready.committed)
-        if self._to_apply and self._apply() and self.withheld is not None:
+        if self._to_apply and self._apply() and self.service.withheld is not None:
             # Applying may have ended the delay of some responses. Another turn is needed to tell the followers.
             self.wake()
         for read_state in ready.read_states:
@@ -288,8 +292,8 @@ class Driver(ABC, Generic[StateMachineT]):
             # Let the election finish first. Without a leader, no client can be served anyway.
             return False
         applied_before = self.applier.applied_index
-        answers = self.applier.apply(self._to_apply, self.turn_work_max, asked=self.proposals.appended.by_index)
-        if (answers and self.proposals.on_applied(answers)) or self._to_apply:
+        applied = self.applier.apply(self._to_apply, self.turn_work_max, asked=self.proposals.appended.by_index)
+        if (applied and self.proposals.on_applied(applied)) or self._to_apply:
             self.wake()
         if self.applier.applied_index == applied_before:
             return False

@@ -167,7 +167,7 @@ async def answer(
     if committed.incarnation_of(request.node) != request.incarnation:
         return JoinReply(WAIT, core.state.term, core.state.leader)
     return JoinReply(
-        ADMITTED, core.state.term, node.id, commit_index=core.log.commit_index, begins=node.versions.begins
+        ADMITTED, core.state.term, node.id, commit_index=core.log.commit_index, begins=node.machine.begins
     )
 
 
@@ -224,7 +224,7 @@ class Joining:
         ask: sends a join request to another node.
         knows_lives: returns True if a peer is connected and its release supports group identities.
         save_life: saves the group identity durably next to the log. Runs in a thread and may raise OSError.
-        begin_version0: prepares this replica for a log that the old release `fc3f489` began. May raise OSError.
+        begin_version0: prepares this replica for a log that began with log version 0. May raise OSError.
         wall_us, random: the clock and the random number generator for a new group identity.
     """
 
@@ -237,10 +237,10 @@ class Joining:
         founders: Mapping[NodeId, str],
         joins: bool,
         ask: Ask,
+        knows_lives: Callable[[NodeId], bool],
+        save_life: Callable[[str], None],
+        begin_version0: Callable[[], Awaitable[None]],
         joins_itself: bool = False,
-        knows_lives: Callable[[NodeId], bool] = lambda peer: True,
-        save_life: Callable[[str], None] = lambda life: None,
-        begin_version0: Callable[[], Awaitable[None]] | None = None,
         wall_us: Callable[[], int] = wall_us,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
@@ -290,7 +290,6 @@ class Joining:
 
     async def _join(self, reply: JoinReply) -> None:
         if reply.begins == VERSION_0:
-            assert self._begin_version0 is not None, "only a service's log can begin with version 0"
             try:
                 await self._begin_version0()
             except OSError as error:
@@ -344,7 +343,7 @@ class Joining:
             if leader == node.id:
                 if wrong_id := _wrong_id(configuration, request):
                     self._set_not_ready(wrong_id)
-                await answer(node, request, known=node.versions.known, given=given)
+                await answer(node, request, known=node.machine.known, given=given)
                 await asyncio.sleep(ASK_SECONDS)
                 return
         elif now_s - self._leader_seen_s < LEADERLESS_SECONDS_MAX:

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, Self
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
@@ -27,6 +27,7 @@ from .disk import DiskQueue
 from .driver import Driver
 from .errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
 from .group_identity import ANY_LIFE, UNKNOWN_LIFE
+from .hooks import ServiceHooks, Timing
 from .membership import Membership, hand_over
 from .message_limits import COMMAND_BYTES_MAX, check_limits
 from .peer_messages import Beacon, PeerMessage, Transport
@@ -41,7 +42,7 @@ from .requests.proposals import Proposal
 from .requests.startup_read import StartupRead
 from .snapshots.loading import Loading, recovered_core
 from .snapshots.snapshotter import Snapshotter
-from .state_machine import StateMachineT
+from .state_machine import VERSION_0, StateMachineT
 from .storage import Recovered, Storage
 from .versions import Versions
 
@@ -51,6 +52,8 @@ CLOSED_TOPIC = "raft.closed"
 ENDED_TOPIC = "raft.ended"
 #: Event topic: the connection to a peer broke or was refused. The body is the peer's id.
 PEER_LOST_TOPIC = "raft.peer_lost"
+#: Event topic: the group's configuration has changed. The body is the new configuration.
+CONFIGURATION_TOPIC = "raft.configuration"
 #: Event topic: this process has resumed after a pause. The body is the length of the pause in milliseconds.
 PAUSED_TOPIC = "raft.paused"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
@@ -67,6 +70,7 @@ class RaftNode(Driver[StateMachineT]):
     Args:
         machine: an empty state machine. The node restores it from the newest snapshot in `storage`, and already
             participates in the group during the restore.
+        attach: creates the service's local parts. The constructor calls it last, with the node.
         on_fatal: called once with an error that must end the process, such as a storage error or a bug.
         admitted: False if the disk is empty. The node then takes no part in Raft until `admit` is called.
         incarnation: the random id of the data directory, by which the group detects a wiped disk. "" disables this.
@@ -89,15 +93,16 @@ class RaftNode(Driver[StateMachineT]):
         recovered: Recovered,
         transport: Transport,
         clock_ms: Callable[[], int],
+        timing: Timing,
+        attach: Callable[[Self], ServiceHooks],
         on_fatal: Callable[[BaseException], None],
-        observe_propose_seconds: Callable[[float], None] = lambda seconds: None,
         admitted: bool = True,
         incarnation: str = "",
         life: str = UNKNOWN_LIFE,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
         check_limits(config.core)
-        super().__init__(recovered_core(config, recovered, clock_ms(), random), machine, clock_ms, random)
+        super().__init__(recovered_core(config, recovered, clock_ms(), random), machine, timing, clock_ms, random)
         self.config = config
         self.group = config.group
         self.deadlines.limit_ms = config.request_timeout_limit_ms
@@ -106,12 +111,12 @@ class RaftNode(Driver[StateMachineT]):
         self.disk = disk
         self._transport = transport
         self._on_fatal = on_fatal
-        self._observe_propose_seconds = observe_propose_seconds
+        self._timing = timing
         self._loop = asyncio.get_running_loop()
         self.snapshotter = Snapshotter(self, storage, transport)
         self.maybe_take_snapshot = self.snapshotter.maybe_take
         self.membership = Membership(self, transport)
-        self.versions, self.pulse = Versions(self), Pulse()
+        self.versions, self.pulse = Versions(self, machine, transport.known_by), Pulse()
         self.queries = Queries(self, transport, self.versions)
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
@@ -121,8 +126,6 @@ class RaftNode(Driver[StateMachineT]):
         self._life = self.core.log.snapshot.configuration.life or life
         #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
         self.not_ready_reason = ""
-        #: Called with the new configuration after each change.
-        self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
         self._configuration = self.core.configuration
         self._messages: list[PeerMessage] = []
         self._durable: list[tuple[Persist, tuple[PeerMessage, ...]]] = []
@@ -133,8 +136,6 @@ class RaftNode(Driver[StateMachineT]):
         self._has_ended = False
         #: Number of times that the process was paused for more than `STALL_MS`.
         self.stalls = 0
-        #: Called with the start and the end of each pause.
-        self.on_pause: Callable[[int, int], None] = lambda start_ms, end_ms: None
         self._alarm = Alarm(clock_ms, self.wake)
         self._wake_ms = min(WAKE_MS, config.core.election_timeout_min_ms // 4)
         #: The last computed time until which this node may serve cached values. Reset to 0 whenever it could change.
@@ -149,6 +150,10 @@ class RaftNode(Driver[StateMachineT]):
         self.is_disk_full = False
         self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
         self._large_commands = LargeCommands(config.proposals_bytes_max)
+        self.service = attach(self)
+        assert self.service.withheld is not None or not config.core.lease_ms, "read leases need `withheld`"
+        if self.service.opening is not None:
+            self.core.opens_late, self.core.stop_ms_min = True, self.service.opening.stop_ms_min
 
     # Methods for the group's clients
 
@@ -214,7 +219,7 @@ class RaftNode(Driver[StateMachineT]):
                 # The result was ready, but the task was cancelled before it resumed.
                 on_undelivered(future.result())
             raise
-        self._observe_propose_seconds((self.now_ms() - since_ms) / 1000)
+        self._timing.observe_propose_seconds((self.now_ms() - since_ms) / 1000)
         return result
 
     async def read_index(self, deadline_ms: int = 0) -> Index:
@@ -405,7 +410,7 @@ class RaftNode(Driver[StateMachineT]):
                 # Only a turn tells the core of a pause. So calls between turns must pass `core.now_ms` as their time.
                 self.stalls += pause_ms > STALL_MS
                 self.core.paused(pause_ms, now_ms)
-                self.on_pause(now_ms - pause_ms, now_ms)
+                self._timing.on_pause(now_ms - pause_ms, now_ms)
                 self.applier.announce(PAUSED_TOPIC, pause_ms)
             messages, self._messages = self._messages, []
             lost_peers, self._lost_peers = self._lost_peers, []
@@ -420,6 +425,7 @@ class RaftNode(Driver[StateMachineT]):
                 return
             if self.core.configurations.latest.learners:
                 self.core.held_back = self.versions.held_back()
+            self.core.may_agree = self.machine.version > VERSION_0
             self.turn(now_ms, messages, lost_peers)
             self._serves_until_ms = 0
             if self._has_sent:
@@ -437,7 +443,7 @@ class RaftNode(Driver[StateMachineT]):
                 self._state_log.observe(now_ms)
             if self.core.configurations.latest is not self._configuration:
                 self._configuration = self.core.configuration
-                self.on_configuration(self._configuration)
+                self.applier.announce(CONFIGURATION_TOPIC, self._configuration)
         except Exception as error:
             self.fail(error)
 
@@ -497,3 +503,6 @@ class RaftNode(Driver[StateMachineT]):
 
     def why_no_leader(self) -> RaftError:
         return self.why_loading() or why_no_leader(self)
+
+    def why_loading(self) -> RaftError | None:
+        return self.loading.refusal()

@@ -8,6 +8,7 @@ from .applier import Applier
 from .core.raft import RaftCore
 from .core.types import NodeId
 from .errors import RaftError
+from .hooks import ServiceHooks
 
 
 class NodeView(Protocol):
@@ -17,6 +18,7 @@ class NodeView(Protocol):
     group: str
     core: RaftCore
     applier: Applier
+    service: ServiceHooks
     now_ms: Callable[[], int]
     admitted: bool
     closed: RaftError | None

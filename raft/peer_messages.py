@@ -120,6 +120,10 @@ class Transport(Protocol):
 
     def is_connected(self, peer: NodeId) -> bool: ...
 
+    def known_by(self, peer: NodeId) -> int | None:
+        """Returns the highest log version that `peer` supports. Returns None for a disconnected peer, because it
+        may restart with an older release. Also returns None if the peer's disk was replaced."""
+
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply: ...
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:

@@ -26,8 +26,6 @@ class Queries:
         self._versions = versions
         self._node = node
         self._transport = transport
-        #: The service's handler, called when this node is the leader. Returns empty bytes if it has no reply.
-        self.answer: Callable[[bytes], bytes] = lambda question: b""
         #: The service's handlers for probes, by query.
         self.probes: dict[bytes, Callable[[], bytes]] = {b"": lambda: b""}
         #: The service's handlers for beacons, by query. They get the sender and the body.
@@ -73,4 +71,5 @@ class Queries:
         """Handles a query at this node. Any node answers a probe. For other queries, only the leader has a reply."""
         if question in self.probes:
             return self.probes[question]()
-        return self.answer(question) if self._node.core.state.role is Role.LEADER else b""
+        answer = self._node.service.answer
+        return answer(question) if answer is not None and self._node.core.state.role is Role.LEADER else b""

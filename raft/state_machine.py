@@ -8,7 +8,7 @@ To notify clients, for example that a lock was granted or a queue has a message,
 itself, and needs no message from the leader.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 from msgspec import Struct
@@ -19,7 +19,7 @@ from .core.types import Index
 #: A Raft group's *log version* defines which commands its log may contain (`raft.versions`). A new group starts
 #: with this version. A node that reports no version is assumed to have this one.
 FIRST_VERSION = 1
-#: The log version of a group that the old release `fc3f489` created, until the group is upgraded.
+#: The log version of a group that a release without log versions created, until the group is upgraded.
 VERSION_0 = 0
 
 
@@ -54,6 +54,15 @@ class ApplyContext(Struct):
 
 class StateMachine(Protocol):
     """The replicated state of a Raft group."""
+
+    #: The log version after the applied entries, the version that the log began with, and the highest version that
+    #: this machine supports.
+    version: int
+    begins: int
+    known: int
+
+    def join(self, commands: Sequence[bytes]) -> bytes:
+        """Combines commands into one command that executes them in order and returns the list of their results."""
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.

@@ -17,23 +17,17 @@ from collections.abc import Callable
 from .core.errors import ConfigurationBusy, ConfigurationRefused
 from .core.types import Index, NodeId, Role, Term
 from .node_view import NodeView
-from .state_machine import FIRST_VERSION
+from .state_machine import FIRST_VERSION, StateMachine
 
 
 class Versions:
-    """Manages the log version for a `RaftNode`. The application sets the public attributes."""
+    """Manages the log version for a `RaftNode`."""
 
-    def __init__(self, node: NodeView) -> None:
+    def __init__(self, node: NodeView, machine: StateMachine, reported: Callable[[NodeId], int | None]) -> None:
         self._node = node
-        #: The highest version that this node supports.
-        self.known = FIRST_VERSION
-        #: The version that the group's log began with.
-        self.begins = FIRST_VERSION
-        #: Returns the group's current version, according to the entries that this node has applied.
-        self.in_force: Callable[[], int] = lambda: FIRST_VERSION
-        #: Returns the highest version that a member supports. Returns None for a disconnected member, because it
-        #: may restart with an older release. Also returns None if the member's disk was replaced.
-        self.reported: Callable[[NodeId], int | None] = lambda member: None
+        self._machine = machine
+        #: Returns the highest version that a member supports (`Transport.known_by`).
+        self.reported = reported
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
 
@@ -49,11 +43,11 @@ class Versions:
 
     def is_about_to_rise(self) -> bool:
         """Returns True if all members are connected to this node and support a version above the current version."""
-        return self._known_to_all() > max(self.in_force(), FIRST_VERSION)
+        return self._known_to_all() > max(self._machine.version, FIRST_VERSION)
 
     def _known_to_all(self) -> int:
         members = self._node.core.configuration.members
-        versions = [self.known if member == self._node.id else self.reported(member) for member in members]
+        versions = [self._machine.known if member == self._node.id else self.reported(member) for member in members]
         return min((FIRST_VERSION if version is None else version for version in versions), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
@@ -108,4 +102,4 @@ class Versions:
         if node.applier.applied_index < node.core.term_start_index:
             raise ConfigurationBusy("the leader has not applied the entries of earlier terms yet; try again")
         term, version = self._proposed
-        return max(self.in_force(), version if term == node.core.state.term else FIRST_VERSION)
+        return max(self._machine.version, version if term == node.core.state.term else FIRST_VERSION)

@@ -32,6 +32,7 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.hooks import Timing
 from mufakat_server.raft.joining import Joining, is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import UnknownFormat, open_storage
@@ -52,11 +53,11 @@ from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE as
 from mufakat_server.services.base.node.exit_reasons import describe
 from mufakat_server.services.base.node.leaderless import watch_leaderless
 from mufakat_server.services.base.node.shared_cluster_id import share_cluster_id
-from mufakat_server.services.base.node.slow_entries import time_entries
+from mufakat_server.services.base.node.slow_entries import log_slow_entry
 from mufakat_server.services.base.node.start_gate import StartGate
 from mufakat_server.services.base.node.tls_setup import encryption, watch_certificates
 from mufakat_server.services.base.node.token_watch import TokenWatch
-from mufakat_server.services.base.node.versions import attach_versions, begin_version0, raise_versions, watch_versions
+from mufakat_server.services.base.node.versions import begin_version0, log_versions, raise_versions, watch_versions
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.base.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
 from mufakat_server.services.base.version import VERSION
@@ -222,11 +223,10 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     context.metrics.watch(RequestMetrics(context.metrics, OPERATIONS).scrape)
     listener = await _listen_to_peers(app, nodes, peers)
     for group, node in nodes.items():
-        attach_versions(node, partial(peers.known_by, group))
-        SERVICES[group].attach(context, node)
+        log_versions(node)
         context.starting[group] = StartGate(node, on_open=partial(context.starting.pop, group))
     if CACHE in nodes:
-        tasks.start("measure outages", Outages(context, nodes[CACHE]).run())
+        tasks.start("measure outages", context.parts[Outages].run())
     peers.start()
     admission_client = JoinClient(peers.identity, peers.tls)
     for group, node in nodes.items():
@@ -389,17 +389,27 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
         storage=storage,
         disk=disk,
         recovered=recovered,
-        transport=HttpTransport(group, peers.links),
+        transport=HttpTransport(group, peers),
         clock_ms=environment.clock_ms,
+        timing=_timing(context, group),
+        attach=partial(SERVICES[group].attach, context),
         on_fatal=on_fatal,
-        observe_propose_seconds=metrics.raft_propose_seconds.labels(group).observe,
         admitted=not is_empty(recovered),
         incarnation=incarnation,
         life=life,
         random=random,
     )
-    time_entries(node, environment.stopwatch_s, metrics.raft_apply_seconds.labels(group).observe)
     return node, incarnation
+
+
+def _timing(context: NodeContext, group: str) -> Timing:
+    return Timing(
+        stopwatch_s=context.environment.stopwatch_s,
+        observe_apply_seconds=context.metrics.raft_apply_seconds.labels(group).observe,
+        observe_propose_seconds=context.metrics.raft_propose_seconds.labels(group).observe,
+        on_slow_entry=lambda entry, seconds: log_slow_entry(context.nodes[group], entry, seconds),
+        on_pause=context.loop_pauses.on_pause,
+    )
 
 
 def _node_config(settings: Settings, group: str) -> NodeConfig:

@@ -134,7 +134,7 @@ class Server(ABC):
         #: Leader: learners that must not be promoted to voter yet, even if they have caught up.
         self.held_back: frozenset[NodeId] = frozenset()
         #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
-        #: member might still run the old release `fc3f489`, which cannot decode that field.
+        #: member might still run a release of log version 0, which cannot decode that field.
         self.may_agree = True
         #: Leader: index of its no-op. Membership changes wait until it is committed.
         self.term_start_index: Index = 0

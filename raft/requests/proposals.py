@@ -27,7 +27,7 @@ from msgspec import Struct
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-from ..applier import Answer
+from ..applier import AppliedEntry
 from ..core.errors import NotLeading, ProposalRefused, TransferInProgress
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, NOT_OPEN, Index, NodeId, Role, Term
@@ -65,7 +65,7 @@ class Proposal(Struct, eq=False):
     settle_by_ms: int
     #: Called with the result if the awaiting task was cancelled. Reset to None when the proposal completes.
     on_undelivered: Callable[[Any], None] | None = None
-    #: True if the command may share an entry with other commands (`Proposals.join`).
+    #: True if the command may share an entry with other commands (`StateMachine.join`).
     shares: bool = False
     #: Postpones `append_by_ms` and `settle_by_ms` while the log makes progress.
     extension: Extension | None = None
@@ -144,12 +144,12 @@ class AppendedProposals:
 class Proposals:
     """All pending commands of this node's clients."""
 
-    def __init__(self, core: RaftCore, send: Send, random: Random = SYSTEM_RANDOM) -> None:
+    def __init__(
+        self, core: RaftCore, send: Send, join: Callable[[Sequence[bytes]], bytes], random: Random = SYSTEM_RANDOM
+    ) -> None:
         self._core = core
         self._send = send
-        #: Combines commands into one command that executes them in order and returns the list of their results. The
-        #: application must set it if any proposal has `shares`.
-        self.join: Callable[[Sequence[bytes]], bytes]
+        self._join = join
         #: Proposals without a log position, which are new or wait for a leader.
         self.arrived: deque[Proposal] = deque()
         #: Batches that were forwarded and have no log position yet: batch -> (leader, proposals).
@@ -295,7 +295,7 @@ class Proposals:
             _, proposals = self._forwarded.pop(batch)
             self._fail(proposals, OutcomeUnknown("the leader was lost after the request was forwarded to it"))
 
-    def on_applied(self, answers: Iterable[Answer]) -> bool:
+    def on_applied(self, answers: Iterable[AppliedEntry]) -> bool:
         """Completes the proposals of applied entries. Returns True if a proposal must be retried, because an entry
         of another term was committed at its index."""
         answered: list[tuple[list[Proposal], Any]] = []
@@ -404,7 +404,7 @@ class Proposals:
             for run in split([*neighbours], SHARING_MAX if shares else 1, SHARING_BYTES_MAX):
                 for part, proposal in enumerate(run):
                     proposal.offset, proposal.part = len(entries), part if len(run) > 1 else None
-                entries.append(run[0].command if len(run) == 1 else self.join([each.command for each in run]))
+                entries.append(run[0].command if len(run) == 1 else self._join([each.command for each in run]))
         return entries
 
     def _on_refused(self, batch: list[Proposal], code: str) -> None:

@@ -88,7 +88,7 @@ class ReadIndexClient:
                     future.set_result(index)
         self._known = waiting
 
-    def expire(self, now_ms: int, why: Callable[[], RaftError | None] = lambda: None) -> None:
+    def expire(self, now_ms: int, why: Callable[[], RaftError | None]) -> None:
         """Fails the reads whose deadline has passed, and schedules a retry of unanswered requests. The reads fail
         with the error that `why` returns, or with NoLeader if it returns None."""
         for context in [c for c, (asked_ms, _) in self._asked.items() if now_ms - asked_ms > ASK_AGAIN_MS]:

@@ -10,14 +10,13 @@ starts an election, so that a loaded node is elected if possible.
 Clients are served only after the node's first linearizable read (`raft.requests.startup_read`).
 """
 
-from collections.abc import Callable
 from random import Random
 from typing import Protocol
 
 from ..config import NodeConfig
 from ..core.raft import RaftCore
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
-from ..errors import RaftError, StillLoading
+from ..errors import StillLoading
 from ..node_view import NodeView
 from ..storage import Recovered
 from .snapshotter import Snapshotter
@@ -32,7 +31,6 @@ class _Node(NodeView, Protocol):
     snapshotter: Snapshotter
     is_loading: bool
     is_current: bool
-    why_loading: Callable[[], RaftError | None]
 
     def expect(self, snapshot: SnapshotMeta) -> None: ...
 
@@ -58,7 +56,7 @@ class Loading:
         log = node.core.log
         self._first: Index = log.snapshot.index
         self._last: Index = log.last_index
-        node.is_loading, node.why_loading = True, self.refusal
+        node.is_loading = True
         if self._snapshot is not None:
             node.expect(self._snapshot)
 

@@ -17,7 +17,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import suppress
 from enum import Enum, auto
 from itertools import chain
-from typing import Any, Protocol
+from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.threads import Queue
@@ -28,6 +28,7 @@ from ..core.types import Index, SnapshotMeta
 from ..disk import DiskClosed
 from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..requests.proposals import Proposals
+from ..state_machine import StateMachine
 from ..storage import Storage, StorageError
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
 from .yielding import PAUSE_SECONDS, in_slices
@@ -61,9 +62,11 @@ class SnapshotAbandoned(StorageError):
 class _Node(TransferNode, Protocol):
     """The members of `RaftNode` that this module uses."""
 
-    machine: Any
     proposals: Proposals
     is_loading: bool
+
+    @property
+    def machine(self) -> StateMachine: ...
 
     def on_restored(self, snapshot: SnapshotMeta) -> None: ...
 

@@ -84,7 +84,7 @@ TIMED_MAX = 1024
 #: Messages that need a reply on the peer's stream.
 _NEED_REPLIES = (Forward, ReadIndex)
 
-Answer = TypeVar("Answer")
+Reply = TypeVar("Reply")
 
 logger = get_logger("raft.transport")
 #: Rate-limited log for events that a peer can trigger at any rate.
@@ -349,7 +349,7 @@ class PeerLink:
         except (aiohttp.ClientError, OSError) as error:
             raise ConnectionError(f"{self.peer}: {error!r}") from error
 
-    def _decoded(self, decode_answer: Callable[[bytes], Answer], body: bytes) -> Answer:
+    def _decoded(self, decode_answer: Callable[[bytes], Reply], body: bytes) -> Reply:
         """Decodes a response body. Raises ConnectionError if the body is malformed."""
         try:
             return decode_answer(body)

@@ -27,9 +27,7 @@ ASK_SECONDS = 10.0
 log = SparseLog(get_logger("raft.transport"))
 
 
-async def detect_duplicate_id(
-    identity: Identity, tls: PeerTls | None = None, report: Callable[[str], None] = lambda reason: None
-) -> None:
+async def detect_duplicate_id(identity: Identity, tls: PeerTls | None, report: Callable[[str], None]) -> None:
     """Polls this node's configured address until this process itself responds. If another node responds, calls
     `report` with an error message. Once this process responds, calls `report("")` to clear the error."""
     endpoint = Endpoint(identity.node, peer_url(identity.address, identity.peer_port_offset), tls)

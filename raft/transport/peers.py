@@ -12,6 +12,7 @@ An address from the settings has priority over the configuration, because an ope
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import aiohttp
 
@@ -21,7 +22,7 @@ from mufakat_server.common.wire import WireError
 from ..core.types import Configuration, NodeId
 from ..driver import TIMEOUTS_TOPIC
 from ..joining import OTHER_CLUSTER, JoinReply, JoinRequest
-from ..node import RaftNode
+from ..node import CONFIGURATION_TOPIC, RaftNode
 from ..peer_messages import Beacon, MemberChange, MemberChangeReply, PeerMessage, SnapshotChunk, SnapshotChunkReply
 from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
@@ -83,7 +84,7 @@ class Peers:
         """Opens the links and subscribes to configuration changes."""
         self._started = True
         for node in self.nodes.values():
-            node.on_configuration = self.sync
+            node.subscribe(CONFIGURATION_TOPIC, self.sync)
             node.subscribe(TIMEOUTS_TOPIC, self._scale_timeouts)
         self.sync()
 
@@ -182,9 +183,10 @@ class Peers:
 class HttpTransport:
     """The `Transport` of one group. Passes each message to the link of its recipient."""
 
-    def __init__(self, group: str, links: Mapping[NodeId, PeerLink]) -> None:
+    def __init__(self, group: str, peers: Peers) -> None:
         self._group = group
-        self._links = links
+        self._links = peers.links
+        self.known_by = partial(peers.known_by, group)
 
     def send(self, message: PeerMessage | Beacon) -> bool:
         link = self._links.get(message.to)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.base.api.operation import Operations
 from mufakat_server.services.base.api.table import Table
@@ -45,10 +46,10 @@ class Service:
     #: Creates the state machine for log version 0, the log format of the oldest release.
     version0_machine: Callable[[], Version0Machine]
     operations: Operations
-    #: Registers gauges and listeners. Called once at startup, before the first entry is applied.
-    attach: Callable[[NodeContext, Replica], None]
+    #: Creates the service's local parts, gauges and listeners. Called once, when the Raft node is created.
+    attach: Callable[[NodeContext, Replica[Any]], ServiceHooks]
     #: An optional background task. It may run as long as the node does.
-    chore: Callable[[NodeContext, Replica], Coroutine[Any, Any, None]] | None = None
+    chore: Callable[[NodeContext, Replica[Any]], Coroutine[Any, Any, None]] | None = None
     #: True if nodes cache values locally. The response to a write then waits until the old copies are invalid.
     has_leases: bool = False
 

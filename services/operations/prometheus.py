@@ -146,12 +146,11 @@ def watch_host(context: NodeContext) -> None:
 
 
 def watch_pauses(context: NodeContext) -> None:
-    """Records the pauses that the replicas detect. All measurements use existing timers."""
+    """Measures the causes of the pauses that the replicas report. All measurements use existing timers."""
     pauses = context.loop_pauses
     pauses.sample_scheduler()
     context.history.follow(lambda seconds, intervals: pauses.sample_scheduler())
     for node in context.nodes.values():
-        node.on_pause = pauses.on_pause
         node.pulse.listeners.append(pauses.measure_usage)
 
 

@@ -116,14 +116,15 @@ class Replica:
         self.subscribers: list[tuple[str, Callable[[Any], None]]] = []
         #: Number of calls to `read_index`.
         self.read_rounds = 0
-        self.withheld: Any = None
         self.is_current = True
         self.config = SimpleNamespace(request_timeout_ms=60_000, leader_wait_ms=60_000)
         self.deadlines = SimpleNamespace(
             extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None, is_stuck=lambda *_: False
         )
         self.core, self.leads = Core(log, (log.nodes or [self])[0].id), not log.nodes
-        self.queries = SimpleNamespace(ask_leader=self._ask_leader, beacons={}, is_connected=lambda peer: True)
+        self.queries = SimpleNamespace(
+            ask_leader=self._ask_leader, probes={}, beacons={}, is_connected=lambda peer: True
+        )
         self.proposals = SimpleNamespace(gate=None, held=[], review_held=lambda now_ms, hold_ms_max: None)
         self.pulse, self.has_majority, self.is_disk_full = Pulse(), lambda: True, False
         self.turn_hooks: dict[Callable[[int], None], None] = {}
@@ -164,7 +165,7 @@ class Replica:
         return True
 
     async def _ask_leader(self, question: bytes) -> bytes:
-        return self.log.nodes[0].queries.answer(question)
+        return self.log.nodes[0].service.answer(question)
 
     def carry_out(self, context: ApplyContext, command: bytes) -> dict[str, Any]:
         answer = self.machine.apply(context, command)
@@ -300,12 +301,12 @@ class Cluster:
             context = NodeContext(
                 load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica}
             )
-            self.log.service.attach(context, replica)
+            replica.service = self.log.service.attach(context, replica)
             app = application(context, OPERATIONS)
             self.hosts[node] = context
             self.clients[node] = over(TestClient(NodeServer(app, app[FAST_PATH])))
-        if replica.withheld is not None:
-            self.replica(nodes[0]).withheld.begin()
+        if replica.service.withheld is not None:
+            self.replica(nodes[0]).service.withheld.begin()
 
     async def post(self, path: str, body: Any, node: str = "node1", status: int = 200, **options: Any) -> Any:
         async with self.clients[node].post(path, json=body, **options) as response:

@@ -1,7 +1,6 @@
 """Logs entries that are slow to apply, because the node does nothing else while it applies an entry."""
 
 from collections import Counter
-from collections.abc import Callable
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import Entry, EntryKind
@@ -11,23 +10,14 @@ from mufakat_server.services.base.replicated.replica import Replica
 logger = get_logger("services.node.entries")
 
 
-def time_entries(node: Replica, stopwatch_s: Callable[[], float], observe: Callable[[float], object]) -> None:
-    """Passes each entry's apply time in seconds to `observe`, and logs slow entries.
-
-    Nothing is logged during replay at startup: no client is delayed then, and large entries would flood the output.
-    """
-
-    def on_slow(entry: Entry, seconds: float) -> None:
-        if not node.is_loading:
-            log_slow_entry(node.group, entry, seconds)
-
-    node.applier.stopwatch_s, node.applier.observe_seconds, node.applier.on_slow = stopwatch_s, observe, on_slow
-
-
-def log_slow_entry(group: str, entry: Entry, seconds: float) -> None:
+def log_slow_entry(node: Replica, entry: Entry, seconds: float) -> None:
+    """Nothing is logged during replay at startup: no client is delayed then, and large entries would flood the
+    output."""
+    if node.is_loading:
+        return
     logger.warning(
         "an entry took long to apply",
-        group=group, index=entry.index, command=command_in(entry), ms=round(seconds * 1000),
+        group=node.group, index=entry.index, command=command_in(entry), ms=round(seconds * 1000),
     )  # fmt: skip
 
 

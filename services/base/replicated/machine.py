@@ -17,7 +17,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyCon
 
 from .chunks import chunks_of, records_in
 from .command import Command, CommandResult
-from .envelope import BATCH_OP, unpack_command
+from .envelope import BATCH_OP, join_commands, unpack_command
 from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, result_of
 from .key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
@@ -106,6 +106,8 @@ class ReplicatedMachine(Generic[MachineT]):
         version0: the rules of log version 0, or None if this service has none.
         begins: the version that the group's log began with.
     """
+
+    join = staticmethod(join_commands)
 
     def __init__(
         self,

@@ -17,9 +17,10 @@ from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE
+from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
 from mufakat_server.raft.joining import is_empty
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
 from tests.helpers import eventually
 from tests.raft.node.faulty_files import FaultyFiles
 from tests.raft.node.network import MemoryNetwork, MemoryTransport
@@ -78,6 +79,9 @@ async def each_turn_until(predicate: Callable[[], Any]) -> None:
 
 class ListMachine:
     """A state machine that stores every command and returns the number of commands. A test may set `due_ms`."""
+
+    version = begins = known = FIRST_VERSION
+    join = b"+".join
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []
@@ -139,6 +143,7 @@ class Group:
             storage,
             on_fatal=lambda error: self.nodes[id].fail(error),
             on_full=lambda full: self.nodes[id].disk_full(full),
+            on_batch=float,
             full_retry_seconds=0.005,
         )
         node = RaftNode(
@@ -149,6 +154,8 @@ class Group:
             recovered=recovered,
             transport=MemoryTransport(self.network, id),
             clock_ms=lambda: self.clock_ms() + self.ahead_ms[id],
+            timing=UNTIMED,
+            attach=self.attach,
             on_fatal=self.fatal.append,
             admitted=not (must_be_admitted and is_empty(recovered)),
             incarnation=incarnation,
@@ -156,12 +163,11 @@ class Group:
         )
         self.nodes[id] = self.network.receivers[id] = node
         self._disks.append(disk)
-        self.prepare(node)
         node.start()
         return node
 
-    def prepare(self, node: RaftNode) -> None:
-        """Called just before a node starts."""
+    def attach(self, node: RaftNode) -> ServiceHooks:
+        return ServiceHooks(count_waiting=lambda: 0)
 
     async def crash(self, *ids: str) -> None:
         """Stops the nodes without a leadership transfer. Their peers see broken connections."""

@@ -4,6 +4,8 @@ import asyncio
 from functools import partial
 from typing import Any
 
+import pytest
+
 from mufakat_server.raft.joining import Joining
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
@@ -43,6 +45,7 @@ class AdmittingGroup(Group):
             ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
             knows_lives=lambda peer: peer in self.nodes and peer not in self.earlier_version,
             save_life=partial(save_life, MEMORY_DIRECTORY, files=files),
+            begin_version0=lambda: pytest.fail("the log began with the first version"),
         )
         self._admissions[id] = asyncio.create_task(admission.run())
         return node

@@ -61,7 +61,7 @@ class MemoryNetwork:
         receiver = self.receivers.get(to)
         if receiver is None or (sender, to) in self._cut:
             return None
-        known = self.receivers[sender].versions.known
+        known = self.receivers[sender].machine.known
         return await joining.answer(receiver, request, self._life_of(sender), known=known)
 
     def reached(self, sender: NodeId, to: NodeId) -> RaftNode:
@@ -79,7 +79,7 @@ class MemoryNetwork:
         """Returns the highest log version that `peer` supports, or None if `peer` cannot reach `asker`."""
         if peer not in self.receivers or (peer, asker) in self._cut:
             return None
-        return self.receivers[peer].versions.known
+        return self.receivers[peer].machine.known
 
 
 class MemoryTransport:
@@ -106,3 +106,6 @@ class MemoryTransport:
 
     def is_connected(self, peer: NodeId) -> bool:
         return peer in self._network.receivers
+
+    def known_by(self, peer: NodeId) -> int | None:
+        return self._network.known_by(self._node, peer)

@@ -13,6 +13,7 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply
 from mufakat_server.raft.core.types import NO_NODE, Configuration, Role
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.peer_messages import PeerMessage
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import encode, encode_for, take_frame
@@ -32,6 +33,7 @@ class StubNode:
     def __init__(self) -> None:
         self.id, self.group = "a", "lock"
         self.admitted = True
+        self.service = ServiceHooks(count_waiting=lambda: 0)
         self.life = UNKNOWN_LIFE
         self.received: list[Any] = []
         log = SimpleNamespace(last_index=9, commit_index=9)

@@ -7,6 +7,7 @@ import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
@@ -32,12 +33,12 @@ class CacheGroup(Group):
         super().__init__(machine=lambda: ReplicatedMachine(CacheMachine), core=leases)
         self._coherence: dict[str, Coherence] = {}
 
-    def prepare(self, node: RaftNode) -> None:
+    def attach(self, node: RaftNode) -> ServiceHooks:
         metrics = Metrics()
         coherence = self._coherence[node.id] = Coherence(node, metrics)
         node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
-        node.withheld = Invalidations(node, metrics.cache_invalidation_wait_seconds.labels())
-        node.queries.answer = node.withheld.answer
+        withheld = Invalidations(node, metrics.cache_invalidation_wait_seconds.labels())
+        return ServiceHooks(count_waiting=lambda: 0, withheld=withheld, answer=withheld.answer)
 
     async def put(self, id: str, key: str, value: bytes, *tags: str) -> dict[str, Any]:
         answer = await self.nodes[id].propose(encode_command(Put(key, value, id, tags=tags)))
@@ -108,7 +109,7 @@ async def test_every_node_reports_which_holders_a_write_waits_for(group):
     await group.ready()
     group.network.isolate(holder)
     write = asyncio.create_task(group.put(leader, "k", b"new"))
-    await eventually(lambda: group.nodes[leader].withheld.pending(["k"]) == [[holder]])
+    await eventually(lambda: group.nodes[leader].service.withheld.pending(["k"]) == [[holder]])
 
     told = {id: await pending_of(group.nodes[id], ["k", "else"]) for id in (leader, other, holder)}
     await write
@@ -127,7 +128,7 @@ async def test_tag_invalidation_waits_for_the_holder_of_a_just_replaced_cache_li
     group.network.isolate(holder)
 
     write = asyncio.create_task(group.put(writer, "k", b"untagged"))
-    await eventually(lambda: group.leaders[0].withheld.pending(["k"]) == [[holder]])
+    await eventually(lambda: group.leaders[0].service.withheld.pending(["k"]) == [[holder]])
     assert group.local(holder, "k") == b"old"
     await group.nodes[writer].propose(encode_command(Invalidate("t")))
 

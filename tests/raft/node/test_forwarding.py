@@ -14,6 +14,7 @@ from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind
 from mufakat_server.raft.driver import Driver
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
+from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
 from mufakat_server.raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
 from mufakat_server.raft.requests.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
 from mufakat_server.raft.requests.read_index import ASK_AGAIN_MS, ReadIndexClient
@@ -29,7 +30,7 @@ class Follower:
         core.state.become_follower(5, leader)
         self.sent: list[Any] = []
         self.is_reachable = True
-        self.proposals = Proposals(core, lambda message: (self.sent.append(message), self.is_reachable)[1])
+        self.proposals = Proposals(core, lambda message: (self.sent.append(message), self.is_reachable)[1], b"+".join)
 
     def forward(self, command: bytes) -> tuple[Forward, asyncio.Future]:
         future = asyncio.get_running_loop().create_future()
@@ -74,8 +75,8 @@ class Waiting(Driver):
         self.now_ms = 1_000
         core = RaftCore(CoreConfig(id="f"), Configuration(voters=("f", "x", "y")), random=Random(1), now_ms=1_000)
         self.sent: list[Any] = []
-        super().__init__(core, ListMachine(), lambda: self.now_ms)
-        self.count_waiting = lambda: waiting
+        super().__init__(core, ListMachine(), UNTIMED, lambda: self.now_ms)
+        self.service = ServiceHooks(count_waiting=lambda: waiting)
 
     def grow(self, after_ms: int) -> bool:
         """Delivers one entry. Returns True if the node then requests a commit notice from its leader."""
@@ -96,6 +97,10 @@ class Waiting(Driver):
     def wake(self) -> None: ...
 
     def feed_completions(self, now_ms: int) -> None: ...
+
+    def why_loading(self) -> None: ...
+
+    def maybe_take_snapshot(self) -> None: ...
 
     def why_no_leader(self) -> NoLeader:
         return NoLeader()
@@ -302,7 +307,7 @@ async def test_retried_read_is_served_by_the_reply_to_either_request(order):
     reads.add(future, give_up_ms=10_000)
     contexts = []
     for now_ms in (0, ASK_AGAIN_MS + 1):
-        reads.expire(now_ms)
+        reads.expire(now_ms, lambda: None)
         reads.ask(core, now_ms)
         contexts.append(reads._context)
 
@@ -336,7 +341,7 @@ def test_batches_wait_in_order_until_the_leader_opens_its_term(opens):
     leader, sent = Replica("a", Configuration(("a", "b", "c"))), []
     leader.core.opens_late = True
     win(leader)
-    proposals = Proposals(leader.core, sent.append)
+    proposals = Proposals(leader.core, sent.append, b"+".join)
     for batch in (1, 2):
         proposals.on_forward(Forward("b", "a", batch, (b"x",)), 0)
         proposals.feed_early(0)

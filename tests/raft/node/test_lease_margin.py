@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from mufakat_server.raft.node import PAUSED_TOPIC
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.raft.core.test_leases import AGREED, acknowledged, answer, heartbeat, leading
 from tests.services.protocols.redis.tools import said
@@ -57,7 +58,7 @@ async def read_after_jump(world, jump_ms):
     await change_of(lambda: replica.core.heartbeat_deadline_ms)
     world.isolate(follower.name)
     pauses = []
-    replica.on_pause = lambda *pause: pauses.append(pause)
+    replica.subscribe(PAUSED_TOPIC, pauses.append)
     leader.clock_jumps(jump_ms / 1000)
     await writer("SET", "k", "new")
     busy.cancel()

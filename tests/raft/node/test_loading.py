@@ -107,8 +107,9 @@ async def test_stopping_node_aborts_loading():
 class SlowGroup(AdmittingGroup):
     """A group in which each node applies one entry per turn."""
 
-    def prepare(self, node: RaftNode) -> None:
+    def attach(self, node: RaftNode):
         node.turn_work_max = 1
+        return super().attach(node)
 
 
 async def test_node_is_ready_only_after_applying_all_entries_committed_before_its_start():

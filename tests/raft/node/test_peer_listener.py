@@ -15,6 +15,7 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
 from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
 from mufakat_server.raft.peer_messages import SnapshotChunk
 from mufakat_server.raft.queries import Queries
@@ -116,7 +117,7 @@ async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client
 async def test_only_the_leader_answers_a_service_query(node, client, role, answer):
     node.core.state.role = role
     node.queries = Queries(node, None, None)
-    node.queries.answer = lambda question: question + b"?"
+    node.service = ServiceHooks(count_waiting=lambda: 0, answer=lambda question: question + b"?")
     response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
     stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))
 

@@ -10,15 +10,12 @@ from mufakat_server.raft.state_machine import ApplyContext
 from tests.raft.node.group import Group, ListMachine
 from tests.raft.node.test_forwarding import Follower
 
-join = b"+".join
-
 
 class Sharing(Follower):
     """A follower that lets lowercase commands share an entry."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.proposals.join = join
         self.undelivered: list[Any] = []
 
     def send(self, *commands: bytes) -> list[asyncio.Future]:
@@ -95,8 +92,6 @@ class EchoMachine(ListMachine):
 
 async def test_results_match_their_commands_across_a_leader_crash():
     async with Group(machine=EchoMachine) as group:
-        for node in group.nodes.values():
-            node.proposals.join = join
         leader = await group.leader()
         heard, enough = 0, asyncio.Event()
 

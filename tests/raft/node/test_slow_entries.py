@@ -1,6 +1,7 @@
 """Tests that the time to apply each entry is measured and that slow entries are logged."""
 
 from collections import deque
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -8,7 +9,8 @@ from structlog.testing import capture_logs
 
 from mufakat_server.raft.applier import SLOW_SECONDS, Applier
 from mufakat_server.raft.core.types import Entry, EntryKind, SnapshotMeta
-from mufakat_server.services.base.node.slow_entries import log_slow_entry, time_entries
+from mufakat_server.raft.hooks import UNTIMED
+from mufakat_server.services.base.node.slow_entries import log_slow_entry
 from mufakat_server.services.base.replicated.envelope import encode_command, join_commands
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
@@ -27,7 +29,7 @@ ACQUIRE, RELEASE = encode_command(Acquire("k", "a")), encode_command(Release("k"
 )
 def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):
     with capture_logs() as logged:
-        log_slow_entry("lock", Entry(7, 1, 1, kind, data), 0.1234)
+        log_slow_entry(SimpleNamespace(group="lock", is_loading=False), Entry(7, 1, 1, kind, data), 0.1234)
 
     (line,) = logged
     assert (line["event"], line["index"], line["command"], line["ms"]) == (
@@ -36,12 +38,13 @@ def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):
 
 
 def test_each_entry_is_timed():
-    applier = Applier(ReplicatedMachine(LockMachine), start=SnapshotMeta())
     times = [0.0, 0.25, 1.0, 1.0 + SLOW_SECONDS]
     observed, slow = [], []
-    applier.stopwatch_s = iter(times).__next__
-    applier.observe_seconds = observed.append
-    applier.on_slow = lambda entry, seconds: slow.append((entry.index, seconds))
+    timing = replace(
+        UNTIMED, stopwatch_s=iter(times).__next__, observe_apply_seconds=observed.append,
+        on_slow_entry=lambda entry, seconds: slow.append((entry.index, seconds)),
+    )  # fmt: skip
+    applier = Applier(ReplicatedMachine(LockMachine), timing, start=SnapshotMeta())
 
     applier.apply(deque(Entry(index, 1, 1, EntryKind.COMMAND, ACQUIRE) for index in (1, 2)))
 
@@ -50,13 +53,12 @@ def test_each_entry_is_timed():
 
 
 def test_slow_entries_are_not_logged_during_a_replay():
-    node = SimpleNamespace(group="lock", is_loading=True, applier=SimpleNamespace())
-    time_entries(node, float, float)
+    node = SimpleNamespace(group="lock", is_loading=True)
     entry = Entry(1, 1, 1, EntryKind.COMMAND, ACQUIRE)
 
     with capture_logs() as logged:
-        node.applier.on_slow(entry, 0.1)
+        log_slow_entry(node, entry, 0.1)
         node.is_loading = False
-        node.applier.on_slow(entry, 0.1)
+        log_slow_entry(node, entry, 0.1)
 
     assert [line["index"] for line in logged] == [1]

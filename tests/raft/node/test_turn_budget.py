@@ -16,6 +16,7 @@ from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration
 from mufakat_server.raft.driver import TURN_WORK_MAX, Driver
 from mufakat_server.raft.errors import NoLeader, RaftError
+from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
 from mufakat_server.raft.peer_messages import PeerMessage
 from mufakat_server.services.base.replicated.command import Command
 from mufakat_server.services.base.replicated.envelope import encode_command
@@ -39,7 +40,8 @@ class Alone(Driver):
     def __init__(self, machine: type[ServiceMachine]) -> None:
         self.clock_ms = 0
         core = RaftCore(CoreConfig(id="a"), Configuration(("a",)), random=Random(1), now_ms=0)
-        super().__init__(core, ReplicatedMachine(machine), lambda: self.clock_ms)
+        super().__init__(core, ReplicatedMachine(machine), UNTIMED, lambda: self.clock_ms)
+        self.service = ServiceHooks(count_waiting=lambda: 0)
         self._durable: list[Persist] = []
         self._wants_turn = False
         self.closed = None
@@ -59,6 +61,10 @@ class Alone(Driver):
         durable, self._durable = self._durable, []
         for persist in durable:
             self.core.persisted(persist, now_ms)
+
+    def why_loading(self) -> None: ...
+
+    def maybe_take_snapshot(self) -> None: ...
 
     def why_no_leader(self) -> RaftError:
         return NoLeader("none")
@@ -120,7 +126,8 @@ def cache() -> Alone:
     """Returns a cache replica with all the listeners that a node attaches."""
     replica, metrics = alone(CacheMachine), Metrics()
     Coherence(replica, metrics)
-    replica.withheld = Invalidations(replica, metrics.cache_invalidation_wait_seconds.labels())
+    withheld = Invalidations(replica, metrics.cache_invalidation_wait_seconds.labels())
+    replica.service = ServiceHooks(count_waiting=lambda: 0, withheld=withheld)
     Changes(replica, metrics.cache_watch_gaps_total.labels())
     return replica
 

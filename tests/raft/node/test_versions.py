@@ -1,7 +1,6 @@
 """Tests how a leader tracks the log versions of its members and rejects outdated nodes (raft/versions.py)."""
 
 import asyncio
-from functools import partial
 
 import pytest
 
@@ -36,10 +35,9 @@ class VersionedGroup(AdmittingGroup):
         super().__init__(machine=RaisedMachine)
         self.known = dict.fromkeys("abcd", NEXT)
 
-    def prepare(self, node: RaftNode) -> None:
-        node.versions.known = self.known[node.id]
-        node.versions.in_force = lambda: node.machine.version
-        node.versions.reported = partial(self.network.known_by, node.id)
+    def attach(self, node: RaftNode):
+        node.machine.known = self.known[node.id]
+        return super().attach(node)
 
 
 @pytest.fixture

@@ -66,6 +66,7 @@ class Driver:
         self.fatal: list[BaseException] = []
         self.full: list[bool] = []
         options = {"full_retry_seconds": 0.01, "seal_after_seconds": 3600, **options}
+        options.setdefault("on_batch", float)
         self.queue = DiskQueue(storage, on_fatal=self.fatal.append, on_full=self.full.append, **options)
         self.queue.start()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.driver import Driver
 from mufakat_server.raft.errors import NoLeader
+from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
 from tests.simulation.core.disk import BARRIER, Write
 from tests.simulation.core.machine import NothingCached, SimMachine
 
@@ -21,12 +23,12 @@ class SimDriver(Driver):
     """The driver of one boot of a node."""
 
     def __init__(self, node: SimNode, core: RaftCore, random: Random) -> None:
-        super().__init__(core, SimMachine(), node.now_ms, random)
+        timing = replace(UNTIMED, stopwatch_s=lambda: node.now_ms() / 1000)
+        super().__init__(core, SimMachine(), timing, node.now_ms, random)
         self._node, self._disk, self._plan = node, node.disk, node.group.plan
         self.turn_work_max = self._plan.turn_work_max
-        self.withheld = NothingCached() if core.config.lease_ms else None
-        self.maybe_take_snapshot = self._maybe_take_snapshot
-        self.applier.stopwatch_s = lambda: node.now_ms() / 1000
+        withheld = NothingCached() if core.config.lease_ms else None
+        self.service = ServiceHooks(count_waiting=lambda: 0, withheld=withheld)
         self.wants_turn = False
         #: Writes that became durable since the last turn.
         self.completed: list[Write] = []
@@ -59,6 +61,8 @@ class SimDriver(Driver):
             for message in messages:
                 self.dispatch(message)
 
+    def why_loading(self) -> None: ...
+
     def why_no_leader(self) -> NoLeader:
         return NoLeader("no leader")
 
@@ -76,7 +80,7 @@ class SimDriver(Driver):
             self.on_restored(meta)
             self._node.group.check_state(self._node)
 
-    def _maybe_take_snapshot(self) -> None:
+    def maybe_take_snapshot(self) -> None:
         core, index, every = self.core, self.applier.applied_index, self._plan.snapshot_every
         if self._is_taking or not 0 < every <= index - core.log.snapshot.index:
             return

@@ -20,6 +20,9 @@ def encode(number: int, key: str, value: str, ttl_ms: int = 0) -> bytes:
 class SimMachine:
     """`registers` maps a key to [value, expiry time or 0]. `answers` maps a command's number to its result."""
 
+    #: No simulated command shares its entry.
+    join = None
+
     def __init__(self) -> None:
         self.registers: dict[str, list[Any]] = {}
         self.answers: dict[int, Any] = {}
