@@ -43,8 +43,8 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
     """Returns `value` if it is a valid name: 1 to `bytes_max` bytes, without control characters.
 
     Args:
-        is_new: True if the request may create the name. Only then is the byte order mark (U+FEFF) rejected. The old
-            release `fc3f489` allowed this character, and the names that it created must remain usable.
+        is_new: True if the request may create the name. Only then is the byte order mark (U+FEFF) rejected. Releases
+            of log version 0 allowed this character, and the names that they created must remain usable.
 
     Raises:
         ApiError: 400, with a message that names `field`.

@@ -74,7 +74,7 @@ BIND_SECONDS_MAX = 0.8
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: Never sent. Replaces an `ADMITTED` or `EMPTY` reply from a node of the old release `fc3f489`. Such a reply does
+#: Never sent. Replaces an `ADMITTED` or `EMPTY` reply from a release of log version 0. Such a reply does
 #: not say by which rules the log's first entries are applied, so the joining node could not apply them.
 TOO_OLD = "too old"
 

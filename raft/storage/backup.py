@@ -3,7 +3,7 @@
     offset  content
     0       file header (magic "MUFAKBAK", format version, checksum seed), then one BACKUP record:
                 the wall-clock time (u64, milliseconds) and four strings: group, node, software version, cluster id.
-                A string is a u8 length and UTF-8 bytes. The old release `fc3f489` did not write the cluster id.
+                A string is a u8 length and UTF-8 bytes. Releases of log version 0 did not write the cluster id.
     n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record
 
 Each record has a checksum that depends on its offset (`record.py`). The snapshot's END record proves that the file
@@ -53,7 +53,7 @@ class BackupHead:
     version: str
     #: The cluster id. Empty if the node had none or the file has no such field.
     cluster: str = ""
-    #: True if the old release `fc3f489` wrote the file. Such files have no cluster id field.
+    #: True if a release of log version 0 wrote the file. Such files have no cluster id field.
     is_version0: bool = False
 
 

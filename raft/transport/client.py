@@ -146,7 +146,7 @@ class PeerLink:
         self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
-        #: True if the peer can decode `AppendEntries.time_ms`. The old release `fc3f489` cannot.
+        #: True if the peer can decode `AppendEntries.time_ms`. A release of log version 0 cannot.
         self.supports_time = False
         #: Set to end the reconnect backoff early.
         self._retry = asyncio.Event()

@@ -80,7 +80,7 @@ _ENTRY_FIELDS = attrgetter("term", "time_ms", "kind", "data")
 #: The header of a frame: the msgpack marker "array 16", followed by the number of messages.
 _FRAME_HEAD, _LIST_OF = Layout(">BH"), 0xDC
 FRAME_HEAD_BYTES = _FRAME_HEAD.size
-#: Number of fields in a `JoinReply` of "version 0", the old release `fc3f489`. Later releases added two fields.
+#: Number of fields in a `JoinReply` from a release of log version 0. Later releases added two fields.
 _VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
@@ -224,7 +224,7 @@ def encode_admission_request(request: JoinRequest) -> bytes:
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
     """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
 
-    Set `to_version0` if the requester runs the old release `fc3f489`, which cannot decode the newer fields. They
+    Set `to_version0` if the requester runs a release of log version 0, which cannot decode the newer fields. They
     are then omitted if this node has data: a requester that cannot read such a reply could create a second group.
     """
     values = astuple(reply)

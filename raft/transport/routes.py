@@ -164,7 +164,7 @@ class PeerListener:
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
         life = claims.of(node.group)[1]
-        # Only the old release `fc3f489` omits this header. Such a node is rejected and told to upgrade.
+        # Only a release of log version 0 omits this header. Such a node is rejected and told to upgrade.
         is_version0 = LIVES_HEADER not in request.headers
         known = VERSION_0 if is_version0 else claims.known
         reply = await joining.answer(node, asked, life, known=known)

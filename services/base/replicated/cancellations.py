@@ -36,7 +36,7 @@ class Cancellations(Generic[Item]):
 
     Args:
         command_of: builds the command that cancels several items.
-        version0_of: builds the command for one item, while the log still has the format of the old release `fc3f489`.
+        version0_of: builds the command for one item, while the log still has version 0.
         background: runs the tasks that outlive a request.
         size_of: how much an item counts against `CANCELLED_PER_ENTRY_MAX`. An item is never split over two entries.
     """

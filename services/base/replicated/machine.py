@@ -3,7 +3,7 @@
 `ReplicatedMachine` decodes commands (`services.base.replicated.envelope`), encodes snapshots, and returns the stored
 response for a repeated `Idempotency-Key`, marked with `"replayed": true`. Stored responses are replicated state, so
 they survive failovers, restarts and snapshots. It also tracks the *log version*, a number that tells which commands
-all members support. With log version 0, the group behaves exactly like one old release, Git commit `fc3f489`.
+all members support. With log version 0, the group follows the rules of the oldest release (`services.compat`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -24,7 +24,7 @@ from .limits import Limits, SetLimits, SetLimitsResult
 from .versions import KNOWN, RaiseVersion, RaiseVersionResult, UnknownCommand, UnknownVersion, newest
 
 #: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
-#: group do not have this chunk, because release `fc3f489` must be able to read them.
+#: group do not have this chunk, because a release of that version must be able to read them.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"

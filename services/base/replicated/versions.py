@@ -23,7 +23,7 @@ from .command import Command, CommandResult
 
 #: The highest log version that this release supports. The table lists the commands, fields and rules that each
 #: version added. Names in capitals are constants; search for them to find the code of a rule.
-#:     0   the commands and rules of release `fc3f489` (`services.compat`), and `RaiseVersion`
+#:     0   the commands and rules of the oldest release (`services.compat`), and `RaiseVersion`
 #:     1   the current state machine rules, and all commands from before log versions were introduced
 #:     2   cache: `Fill.beside`. Queue: `GiveBack.seen`
 #:     3   queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`
