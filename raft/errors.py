@@ -55,7 +55,7 @@ class NotKnownToAll(NotDone):
     """Some member may run an older release that does not support this command (`raft.versions`)."""
 
     def __init__(self) -> None:
-        super().__init__("not every node of the group knows this yet; upgrade all of them first")
+        super().__init__("some nodes of the group do not support this request yet; upgrade all of them first")
 
 
 class MembershipRefused(RaftError):

@@ -199,9 +199,9 @@ class RaftNode(Driver[StateMachineT]):
         elif self.is_disk_full:
             future.set_exception(StorageFailed("this node's disk is full; use another node, or free some space"))
         elif size > COMMAND_BYTES_MAX:
-            future.set_exception(TooLarge(f"the command has {size} bytes; the limit is {COMMAND_BYTES_MAX}"))
+            future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
-            future.set_exception(Overloaded("this node has too many pending requests"))
+            future.set_exception(Overloaded("this node has too many pending requests; retry later"))
         else:
             append_by_ms, settle_by_ms = now_ms + config.leader_wait_ms, now_ms + config.request_timeout_ms
             self.proposals.add(Proposal(command, future, append_by_ms, settle_by_ms, on_undelivered, shares, longer))
@@ -228,7 +228,7 @@ class RaftNode(Driver[StateMachineT]):
         if self.closed is not None:
             raise self.closed
         if self.reads.count >= self.config.core.reads_waiting_max:
-            raise Overloaded("this node has too many pending reads")
+            raise Overloaded("this node has too many pending reads; retry later")
         future: asyncio.Future[Index] = self._loop.create_future()
         extension = self.deadlines.extension(deadline_ms) if deadline_ms else None
         self.reads.add(future, give_up_ms=self.now_ms() + self.config.leader_wait_ms, extension=extension)

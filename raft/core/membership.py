@@ -144,7 +144,7 @@ def changed(current: Configuration, *, add: NodeId = NO_NODE, remove: NodeId = N
         voters.discard(remove)
         learners.discard(remove)
         if not voters:
-            raise ConfigurationRefused(f"{remove} is the last voter")
+            raise ConfigurationRefused(f"{remove} is the last voter; add another member first")
     elif add in voters:
         raise ConfigurationRefused(f"{add} is already a voter")
     elif add in learners:

@@ -155,7 +155,7 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
     if node.id in core.learners:
         return "this node is still a learner; it votes and serves clients after it has caught up"
     if node.id not in core.voters:
-        return "this node is not a member of the group"
+        return "this node is not a member of the group; add it with `mufakat member add`, or stop it"
     # `incarnation` is the random id of this node's data directory, which the Raft configuration records. Until that
     # configuration is applied here, the applied state may refer to an earlier node with the same node id.
     # `node.admitted` cannot replace this check, because it is True from the start on any node that has data.

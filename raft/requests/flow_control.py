@@ -160,7 +160,7 @@ class LargeCommands(WaitList):
 
     async def _wait_for_capacity(self, size: int, extension: Extension | None) -> None:
         if self._in_flight_bytes + self._waiting_bytes + size > self._bytes_max:
-            raise Overloaded("this node has too many pending requests")
+            raise Overloaded("this node has too many pending requests; retry later")
         self._waiting_bytes += size
         # The commands in flight may have finished since `submit`. Then nothing else would admit this one.
         asyncio.get_running_loop().call_soon(self._leave, 0)
@@ -244,7 +244,7 @@ class NodeQuotas:
     def add_waiting(self, size: int) -> None:
         """Counts a waiting command. Raises Overloaded if a limit is reached."""
         if self._count >= self._count_max or (self._bytes and self._bytes + size > self._bytes_max):
-            raise Overloaded("this node has too many pending requests")
+            raise Overloaded("this node has too many pending requests; retry later")
         self._count += 1
         self._bytes += size
 

@@ -89,7 +89,8 @@ async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]
                     async with asyncio.timeout(STALL_SECONDS_MAX):
                         await call.wait_credit()
                 except TimeoutError:
-                    raise refused("too_slow", "The backup was aborted, because the client sent no credit.") from None
+                    detail = "The backup was aborted, because the client sent no credit. Send `$credit` as you read."
+                    raise refused("too_slow", detail) from None
                 yield [event]
 
 

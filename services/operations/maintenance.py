@@ -139,7 +139,8 @@ async def repair(call: Call, body: GroupQuery) -> PutAside:
     context, group = call.context, body.group
     damaged = [name for name in context.damaged if group in (None, name)]
     if not damaged:
-        raise bad_request("Nothing is damaged here" + (f" in the group `{group}`." if group else "."))
+        where = f" in the group `{group}`" if group else ""
+        raise bad_request(f"This node has no damaged data{where}, so it needs no repair.")
     for each in (context.damaged[name] for name in damaged):
         if each.is_too_new:
             raise bad_request(f"The data of `{each.group}` is not damaged, but {each.fault}. Install {each.needs}.")

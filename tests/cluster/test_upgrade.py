@@ -47,7 +47,7 @@ def test_new_operation_works_after_all_nodes_upgrade_and_downgrade_is_rejected(c
     assert {call(port, "/status")[1]["groups"]["lock"]["known"] for port in cluster.ports()} == {KNOWN, NEXT}
     status, refused = call(cluster.port("node1"), "/lock/take", {"key": "k"})
     assert (status, refused["reason"]) == (503, "not_ready")
-    assert refused["detail"] == "Not every node of the group knows this yet; upgrade all of them first."
+    assert refused["detail"] == "Some nodes of the group do not support this request yet; upgrade all of them first."
     shown = status_text(cluster.backend, cluster_view_of(cluster.backend))
     assert f"lock: the log stays at version {KNOWN} until all members support version {NEXT}; node3 " in shown
 

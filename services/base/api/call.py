@@ -114,7 +114,7 @@ class Call(ABC, Generic[MachineT]):
         Raises:
             ApiError: the protocol has no lasting connection.
         """
-        raise bad_request("This operation is available only on the WebSocket stream.")
+        raise bad_request("This operation is available only on the WebSocket stream. Connect to `/stream`.")
 
     def check_same_origin(self) -> None:
         """Raises `ApiError` (403) if a browser sent this GET on behalf of another site. Every GET that has side
@@ -126,7 +126,7 @@ class Call(ABC, Generic[MachineT]):
         """The idempotency key in its token's scope, if the request has one. Raises `ApiError` (400) if invalid."""
         key = self.given_key
         if key is not None and not _KEY.fullmatch(key):
-            raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
+            raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters.")
         if key is not None and self.token is not None and self.token.is_limited:
             return f"{scope_of(self.token, self.context.settings.cluster_secret)}{TOKEN_SEPARATOR}{key}"
         return key

@@ -46,7 +46,7 @@ class StartGate:
             raise node.closed
         # Only Redis commands have no deadline. They are limited by their connections, and would not be retried.
         if len(self._waiting) >= node.config.proposals_max and deadline_ms != ENDLESS:
-            raise Overloaded("too many requests are waiting for this node to start")
+            raise Overloaded("too many requests are waiting for this node to start; retry later")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         timer = self._waiting[future] = StepTimer(

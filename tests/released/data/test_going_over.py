@@ -59,7 +59,7 @@ def test_group_stays_at_log_version_0_while_a_member_is_down(world: World) -> No
     assert (full["reason"], full["detail"]) == ("quota", "this queue holds at most 8 messages; consume some first")
     assert (new["reason"], new["detail"]) == (
         "not_ready",
-        "Not every node of the group knows this yet; upgrade all of them first.",
+        "Some nodes of the group do not support this request yet; upgrade all of them first.",
     )
     assert (granted["ok"], renewed["ok"], "lease" in read) == (True, True, True)
     assert (other["reason"], [each["ok"] for each in released]) == ("not_held", [True, True])

@@ -197,7 +197,7 @@ async def test_a_new_command_is_rejected_until_the_version_is_raised():
     refusal = from_raft(caught.value)
     assert refusal is not None
     assert (refusal.status, refusal.reason) == (503, "not_ready")
-    assert refusal.detail == "Not every node of the group knows this yet; upgrade all of them first."
+    assert refusal.detail == "Some nodes of the group do not support this request yet; upgrade all of them first."
 
 
 async def test_a_new_field_is_encoded_only_if_it_differs_from_its_default():
