@@ -9,6 +9,7 @@ from typing import Any
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.idempotency import CANCELLED, IdempotencyTable, Row, result_of
 from mufakat_server.services.base.replicated.machine import ServiceMachine
 
@@ -19,7 +20,7 @@ KEEP_MS = 600_000
 #: The `reason` codes of the results that are not stored.
 NOT_DONE = frozenset({"quota", "overloaded"})
 #: The result if the key was used for a different request.
-REUSED = {"ok": False, "reason": "idempotency_key_reused"}
+REUSED: CommandResult = {"ok": False, "reason": "idempotency_key_reused"}
 
 TABLE = Conversion(
     moved=("_rows", "_waiters", "bytes"), replaced=("_limit", "hits"), unused=("archive", "forgotten_early")
@@ -39,22 +40,22 @@ class Version0Table(IdempotencyTable):
         """Does nothing. In version 0, `find` removes the expired rows."""
 
     def keep(
-        self, context: ApplyContext, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None
+        self, context: ApplyContext, key: str, fingerprint: bytes, result: CommandResult, *, waiter: str | None
     ) -> None:
-        self._put(key, Row(fingerprint, pack(answer), context.time_ms, waiter))
+        self._put(key, Row(fingerprint, pack(result), context.time_ms, waiter))
         if len(self._rows) > KEYS_MAX:
             self.forget(next(iter(self._rows)))
 
-    def settle(self, waiter: str, answer: dict[str, Any]) -> None:
+    def settle(self, waiter: str, result: CommandResult) -> None:
         """Stores the final result of a lock request that had to wait, under its idempotency keys. If the result is
         "cancelled", removes the keys instead. Later calls for the same request do nothing."""
         for key in self._waiters.pop(waiter, ()):
             row = self._rows[key]._replace(waiter=None)
             self._put(key, row)
-            if answer.get("reason") == CANCELLED:
+            if result.get("reason") == CANCELLED:
                 self.forget(key)
             else:
-                self._put(key, row._replace(answer=pack(answer)))
+                self._put(key, row._replace(answer=pack(result)))
 
     def hand_over(self, context: ApplyContext, to: IdempotencyTable) -> None:
         """Moves the rows into `to`, an empty table with the current rules."""
@@ -69,7 +70,7 @@ def apply_once(
     command: Any,
     key: str,
     fingerprint: bytes,
-) -> dict[str, Any]:
+) -> CommandResult:
     """Applies a command that has an idempotency key, or returns the stored response for that key.
 
     Args:
@@ -77,16 +78,18 @@ def apply_once(
     """
     row = table.find(key, context.time_ms)
     if row is None:
-        answer = inner.apply(context, command)
+        result = inner.apply(context, command)
         settle(context)
-        waiter = getattr(command, "waiter", "") if answer.get("waiting") else None
-        if answer.get("reason") not in NOT_DONE and waiter != "":
-            table.keep(context, key, fingerprint, inner.to_store(answer), waiter=waiter)
-        return answer
+        waiter = getattr(command, "waiter", "") if result.get("waiting") else None
+        if result.get("reason") not in NOT_DONE and waiter != "":
+            table.keep(context, key, fingerprint, inner.to_store(result), waiter=waiter)
+        return result
     table.hits += 1
-    stored = result_of(row) if row.waiter is None else {**result_of(row), "waiter": row.waiter}
+    stored = result_of(row)
+    if row.waiter is not None:
+        stored["waiter"] = row.waiter
     inner.advance(context)
     again = inner.repeat(context, command, stored)
     settle(context)
     assert again is not None, "version 0 always replays a stored response"
-    return {**again, "replayed": True} if row.fingerprint == fingerprint else dict(REUSED)
+    return {**again, "replayed": True} if row.fingerprint == fingerprint else REUSED.copy()

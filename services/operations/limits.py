@@ -9,13 +9,13 @@ from functools import partial
 from typing import Annotated
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import Sample
 from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
+from mufakat_server.services.base.api.answers import Answer, NotKept, check
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, get, post
@@ -124,7 +124,8 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
         raise NotKnownToAll()
     result = await call.replicate_at(node, SetLimits(tuple(sorted(body.limits.items()))))
     logger.warning("limits were set", group=group, limits=body.limits, asked_from=call.asked_from)
-    return done_of({"group": group, **result} if result["ok"] else result, LimitsSet)
+    check(result)
+    return LimitsSet(limits=result["limits"], group=group, replayed=result.get("replayed", UNSET))
 
 
 def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: int | None) -> None:
