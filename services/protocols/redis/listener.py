@@ -191,6 +191,7 @@ class RedisListener:
             next(self._ids),
             has_tokens=self.context.tokens.are_required,
             connection=connection,
+            output=connection,
             reached=reached,
             monitors=self._monitors,
             is_internal=has_network and is_neighbour(address, reached[0]),
@@ -204,7 +205,7 @@ class RedisListener:
         if connection.session is not None:
             del self._sessions[connection.session]
             self._channels.on_closed(connection.session)
-            self._monitors.pop(connection, None)
+            self._monitors.pop(connection.session.output, None)
             forget(connection.session)
             connection.session.end_transaction()
         address = self._open.pop(connection)

@@ -15,7 +15,7 @@ from mufakat_server.common.settings.tokens import Token
 from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCommands
 from mufakat_server.services.cache.request_limits import limits_of
 
-from .client_state.output import Unsent
+from .client_state.output import Output
 from .client_state.tracking import TrackedClient, Tracking
 from .client_state.transaction_limits import QueuedSize
 from .client_state.waiters import Waiter
@@ -59,28 +59,11 @@ class ClientConnection(Protocol):
     """The part of `services.protocols.redis.connection.connection.RedisConnection` that commands use."""
 
     usage: Usage
-    last_command: str
-    dropped_replies: float
 
     @property
     def descriptor(self) -> int: ...
 
     def memory(self) -> ConnectionMemory: ...
-
-    def send(self, encoded: bytes) -> None: ...
-
-    def send_ahead(self, output: bytes | Unsent) -> None: ...
-
-    @property
-    def is_holding(self) -> bool: ...
-
-    def hold(self) -> None: ...
-
-    def release(self) -> None: ...
-
-    def unsent_bytes(self) -> int: ...
-
-    def unsent_shared_bytes(self) -> int: ...
 
     def push_soon(self, build_message: Callable[[], Any]) -> None: ...
 
@@ -97,6 +80,7 @@ class Session:
     #: True if clients must authenticate with an access token.
     has_tokens: bool
     connection: ClientConnection
+    output: Output
     #: The address at which the client has reached this node.
     reached: Address
     monitors: Monitors
@@ -119,6 +103,10 @@ class Session:
     #: Set while the client is blocked.
     waiter: Waiter | None = None
     tracked: TrackedClient | None = None
+    #: The name of the running or last command, for `CLIENT LIST`.
+    last_command: str = "NULL"
+    #: The number of coming replies that the client does not want (`CLIENT REPLY`).
+    dropped_replies: float = 0.0
     #: True if the connection closes after the current reply.
     is_ending: bool = False
 
@@ -294,7 +282,7 @@ class Session:
         Subscriptions and the targets of redirected tracking need no change, because each message is checked.
         """
         before = self.call.key_prefixes
-        self.monitors.pop(self.connection, None)
+        self.monitors.pop(self.output, None)
         self.call.use_token(token)
         self.connection.usage.token = token
         has_lost_keys = not all(prefix.startswith(self.call.key_prefixes) for prefix in before)
@@ -313,7 +301,7 @@ class Session:
     def reset(self) -> None:
         self.end_transaction()
         self.protocol, self.database, self.name = 2, 0, b""
-        self.connection.dropped_replies = 0
+        self.dropped_replies = 0
         self.use_token(None)
 
     def end_transaction(self) -> None:

@@ -36,7 +36,7 @@ async def _in_turns(
     """Runs a command with many names as several commands. Returns the confirmations that were not sent yet."""
     replies = change(session, word, names[:NAMES_PER_TURN])
     for at in range(NAMES_PER_TURN, len(names), NAMES_PER_TURN):
-        session.connection.send(encode(replies, session.protocol))
+        session.output.send(encode(replies, session.protocol))
         await asyncio.sleep(0)
         replies = change(session, word, names[at : at + NAMES_PER_TURN])
     return replies

@@ -29,7 +29,7 @@ class Answering(Hits):
     async def _answer(self, session: Session, arguments: Arguments) -> None:
         name, queue, began = metric_name_of(arguments), session.queue, perf_counter()
         # An `AUTH` in a transaction changes the token after the other commands have run.
-        self.last_command, token = name, session.call.token
+        session.last_command, token = name, session.call.token
         try:
             try:
                 reply = await self._answer_within_budget(session, arguments)
@@ -62,7 +62,7 @@ class Answering(Hits):
             self._log_slow_batch(session, batch[: len(outcomes)], seconds)
         for position, outcome in enumerate(outcomes):
             command = batch[position][0]
-            self.last_command = command.name
+            session.last_command = command.name
             if isinstance(outcome, Exception):
                 self._reply_error(session, command.name, outcome, seconds)
                 if session.is_ending:
@@ -98,9 +98,9 @@ class Answering(Hits):
 
     def _reply(self, session: Session, reply: Any) -> None:
         # As in Redis, `CLIENT REPLY` does not drop the confirmations of subscriptions.
-        size = 0 if self.dropped_replies and type(reply) is not Replies else self._buffer(reply, session.protocol)
-        if self.dropped_replies:
-            self.dropped_replies -= 1
+        size = 0 if session.dropped_replies and type(reply) is not Replies else self._buffer(reply, session.protocol)
+        if session.dropped_replies:
+            session.dropped_replies -= 1
         self._reserved_bytes = 0
         if self._backlog:
             self._check_overdraft(session)

@@ -67,12 +67,9 @@ class Hits(Flow):
 
     usage: Usage
     _turn_commands: int
-    #: The name of the running or last command, for `CLIENT LIST`.
-    last_command = "NULL"
-    #: The number of coming replies that the client does not want (`CLIENT REPLY`).
-    dropped_replies = 0.0
 
     def _prepare_hits(self, session: Session) -> None:
+        self._session = session
         self._call, context = session.call, session.call.context
         coherence = context.parts[Coherence]
         self._hit = coherence.hit
@@ -86,7 +83,7 @@ class Hits(Flow):
 
     def _hit_reply(self, read: Read, protocol: int) -> bytes | None:
         """Returns the encoded reply. Returns None unless the read is a local hit with a short reply."""
-        if self._monitors or self._slow.includes_hits or self.dropped_replies:
+        if self._monitors or self._slow.includes_hits or self._session.dropped_replies:
             # The command then runs in a task, which shows it, measures its duration or drops its reply.
             return None
         if self._call.is_limited and not read.words[1].startswith(self._call.key_prefixes):
@@ -103,7 +100,7 @@ class Hits(Flow):
             self._served.cache_reads += 1
             self._hits.value += 1
             self.usage.requests += 1
-            self.last_command = read.command.name
+            self._session.last_command = read.command.name
         return reply
 
     def _run_read(self, read: Read, held: LocalLine, protocol: int) -> bytes | None:

@@ -206,7 +206,7 @@ class Channels:
     # Changes of subscriptions
 
     def _cancel_changes(self, session: Session) -> None:
-        for change in self._changes if session.connection.is_holding else ():
+        for change in self._changes if session.output.is_holding else ():
             if change.session is session:
                 self._deliveries.update(session, change.kind, change.names, subscribes=False)
                 change.names = ()
@@ -227,14 +227,14 @@ class Channels:
         self._key_subscriptions += more * name.startswith(KEY_EVENTS_PREFIX)
 
     def _change(self, session: Session, kind: int, names: Sequence[bytes], *, subscribes: bool) -> None:
-        if not session.connection.is_holding and all(is_local(kind, name) for name in names):
+        if not session.output.is_holding and all(is_local(kind, name) for name in names):
             self._deliveries.update(session, kind, names, subscribes=subscribes)
             return
         if self._next_position is None:
             self._next_position, self._subscription_table.positioned = _Position(), asyncio.Event()
             self.counted = self._next_position.counted
             self._context.background.start("position subscriptions", self._find_position(self._next_position))
-        session.connection.hold()
+        session.output.hold()
         self._changes.append(_Change(session, kind, names, subscribes, self._next_position))
         self._listen_to_keys()
 
@@ -267,7 +267,7 @@ class Channels:
         if needs_log and index < self._missed_index:
             # Libraries subscribe again after a reconnect, but not after an error.
             self._fail(session, "the node has no leader, or has missed messages")
-        session.connection.release()
+        session.output.release()
         self._listen_to_keys()
 
     def _listen_to_keys(self) -> None:
@@ -347,7 +347,7 @@ class Channels:
         if self._changes:
             last_index = min(last_index, self._changes[0].position.index or 0)
         for count, (session, messages) in enumerate(self._take(last_index).items(), 1):
-            if session.subscriptions or session.connection.is_holding:
+            if session.subscriptions or session.output.is_holding:
                 self._deliveries.send(session, messages)
             if count % WRITES_PER_TURN == 0:
                 await asyncio.sleep(0)

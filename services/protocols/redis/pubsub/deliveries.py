@@ -83,7 +83,7 @@ class Deliveries:
     def send(self, session: Session, messages: Iterable[bytes | Unsent]) -> None:
         for kind, run in groupby(messages, type):
             for output in [b"".join(cast(Iterable[bytes], run))] if kind is bytes else run:
-                session.connection.send_ahead(output)
+                session.output.send_ahead(output)
         self._measure(session)
         if self._backlogs.get(session, 0) > SUBSCRIBER_BYTES_MAX:
             self._disconnect(session, "it reads its messages too slowly")
@@ -116,7 +116,7 @@ class Deliveries:
 
     def _measure(self, session: Session) -> int:
         """Records the backlog of a subscriber. Returns its size, including shared messages."""
-        output = session.connection
+        output = session.output
         own, shared = output.unsent_bytes(), output.unsent_shared_bytes()
         self._backlog_bytes += own - self._backlogs.pop(session, 0)
         if own or shared:

@@ -40,7 +40,7 @@ class Redirection:
         if tracked.take_message() is not None or tracked.keys or tracked.prefixes:
             self._send(None)
         # This message cannot wait in `tracked`, so it needs another limit.
-        if self.target.connection.unsent_bytes() > SUBSCRIBER_BYTES_MAX:
+        if self.target.output.unsent_bytes() > SUBSCRIBER_BYTES_MAX:
             self.target.connection.abort()
 
     def _set_timer(self) -> None:
@@ -62,7 +62,7 @@ class Redirection:
             self._timer = None
         if self._tracked.receiver is not self:
             return None
-        if not self.is_broken and self.target.connection.unsent_bytes() > CHANGED_BYTES_MAX:
+        if not self.is_broken and self.target.output.unsent_bytes() > CHANGED_BYTES_MAX:
             self._set_timer()
         elif (message := self._tracked.take_message()) is not None:
             if self.is_broken and self._session.protocol == 3:
@@ -78,4 +78,4 @@ class Redirection:
             keys = None
         if not self.is_broken and (target.protocol == 3 or target.subscriptions):
             head = [b"invalidate"] if target.protocol == 3 else [b"message", INVALIDATIONS]
-            target.connection.send(encode(Push([*head, keys]), target.protocol))
+            target.output.send(encode(Push([*head, keys]), target.protocol))

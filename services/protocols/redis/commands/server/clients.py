@@ -43,7 +43,7 @@ def checked_name(name: bytes) -> bytes:
 def client(session: Session, arguments: Arguments) -> Any:
     check_subcommand(arguments, _CLIENT)
     subcommand, rest = arguments[1].upper(), arguments[2:]
-    session.connection.last_command = f"client|{subcommand.decode().lower()}"
+    session.last_command = f"client|{subcommand.decode().lower()}"
     if subcommand == b"SETNAME":
         session.name = checked_name(rest[0])
         return OK
@@ -67,7 +67,7 @@ def client(session: Session, arguments: Arguments) -> Any:
         if (dropped := _DROPPED.get(rest[0].upper())) is None:
             raise syntax_error()
         # `SKIP` does not end `OFF`.
-        session.connection.dropped_replies = dropped and max(dropped, session.connection.dropped_replies)
+        session.dropped_replies = dropped and max(dropped, session.dropped_replies)
         return OK
     if subcommand in (b"NO-EVICT", b"NO-TOUCH"):
         return OK
@@ -170,7 +170,7 @@ def _described(session: Session, viewer: Session) -> bytes:
     name, library, version = (session.redacted(each).decode() for each in names)
     sub, psub, ssub = (len(session.subscriptions.get(kind, ())) for kind in (CHANNEL, PATTERN, SHARD))
     states = {
-        "O": link in session.monitors, "P": session.subscriptions, "x": session.queue is not None,
+        "O": session.output in session.monitors, "P": session.subscriptions, "x": session.queue is not None,
         "b": session.waiter, "t": session.tracked, "B": session.tracked and session.tracked.prefixes,
         "d": session.watch and session.watch.is_dirty,
     }  # fmt: skip
@@ -185,6 +185,6 @@ def _described(session: Session, viewer: Session) -> bytes:
         f"watch={0 if session.watch is None else len(session.watch.versions)} qbuf={memory.input_bytes} qbuf-free=0 "
         f"argv-mem={memory.argument_bytes} multi-mem={queued_bytes} obl=0 oll={memory.waiting_replies} "
         f"omem={memory.output_bytes} tot-mem={total_bytes} events={'rw' if memory.output_bytes else 'r'} "
-        f"cmd={link.last_command} user={session.user} redir={redirection(session, [])} "
+        f"cmd={session.last_command} user={session.user} redir={redirection(session, [])} "
         f"resp={session.protocol} lib-name={library} lib-ver={version}\n"
     ).encode()

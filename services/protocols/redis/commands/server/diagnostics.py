@@ -42,5 +42,5 @@ def monitor(session: Session, arguments: Arguments) -> Any:
     with session.administering(arguments):
         if len(session.monitors) >= MONITORS_MAX:
             raise RedisError(f"ERR a node can have at most {MONITORS_MAX} monitors")
-        session.monitors[session.connection] = session.call
+        session.monitors[session.output] = session.call
     return OK
