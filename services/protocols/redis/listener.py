@@ -191,7 +191,7 @@ class RedisListener:
             next(self._ids),
             has_tokens=self.context.tokens.are_required,
             connection=connection,
-            output=connection,
+            output=connection.output,
             reached=reached,
             monitors=self._monitors,
             is_internal=has_network and is_neighbour(address, reached[0]),

@@ -29,6 +29,8 @@ class HeldReplies:
     """The output that waits for `SUBSCRIBE` and `UNSUBSCRIBE` commands to take effect. Each such command starts a
     *part*, which has its confirmation and the replies that follow it."""
 
+    __slots__ = ("_bytes", "_woken", "parts")
+
     def __init__(self) -> None:
         self.parts: deque[list[bytes | Unsent]] = deque()
         self._bytes = 0
@@ -58,107 +60,130 @@ class HeldReplies:
             await self.wait()
 
 
-class Output(asyncio.Protocol):
-    """The writing half of `services.protocols.redis.connection.connection.RedisConnection`."""
+class Output:
+    """The output of one connection.
 
-    _send: Callable[[bytes], None]
+    Args:
+        on_drained: called when writing has resumed and the backlog is empty.
+    """
 
-    def __init__(self) -> None:
-        self.transport: asyncio.Transport | None = None
-        self._replies: list[bytes] = []
-        self._reply_bytes = 0
-        self._held = HeldReplies()
-        self._backlog: deque[Unsent] = deque()
-        self._backlog_bytes = {"encoded": 0, "reply": 0, "shared": 0}
+    __slots__ = (
+        "_next_turn", "_on_drained", "_transport", "backlog", "backlog_bytes", "drained", "held", "is_paused",
+        "replies", "reply_bytes", "transmit", "written_bytes",
+    )  # fmt: skip
+
+    def __init__(self, transport: asyncio.Transport, on_drained: Callable[[], None]) -> None:
+        self._transport = transport
+        self._on_drained = on_drained
+        #: Gives bytes to the transport, ahead of all buffered output. A graceful close replaces this function.
+        self.transmit: Callable[[bytes], None] = transport.write
+        #: The encoded replies that wait for the next `flush`, and their size.
+        self.replies: list[bytes] = []
+        self.reply_bytes = 0
+        self.held = HeldReplies()
+        self.backlog: deque[Unsent] = deque()
+        #: The size of the backlog, by `Unsent.kind`.
+        self.backlog_bytes = {"encoded": 0, "reply": 0, "shared": 0}
         self._next_turn: asyncio.Handle | None = None
         #: Total bytes given to the transport, except by the fast path of local hits.
-        self._written_bytes = 0
+        self.written_bytes = 0
         #: True while the transport's buffer is full.
-        self._is_paused = False
+        self.is_paused = False
         #: Set while writing is paused or there is a backlog. Completes when both have ended.
-        self._drained: asyncio.Future[None] | None = None
+        self.drained: asyncio.Future[None] | None = None
 
-    def pause_writing(self) -> None:
-        self._is_paused = True
-        self._on_congested()
+    def pause(self) -> None:
+        self.is_paused = True
+        self._mark_congested()
 
-    def resume_writing(self) -> None:
-        self._is_paused = False
+    def resume(self) -> None:
+        self.is_paused = False
         self._write_backlog_soon()
 
     def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
-            self._drop_backlog()
+        self._transport.abort()
+        self._drop_backlog()
+
+    def on_connection_lost(self) -> None:
+        """Drops the backlog, and completes `drained` without calling `on_drained`."""
+        self._drop_backlog()
+        self._mark_drained()
 
     @property
     def is_holding(self) -> bool:
-        return bool(self._held.parts)
+        return bool(self.held.parts)
 
     def send(self, encoded: bytes) -> None:
         """Writes push messages after the replies to earlier commands."""
-        self._replies.append(encoded)
-        self._write()
+        self.replies.append(encoded)
+        self.flush()
 
     def send_ahead(self, output: bytes | Unsent) -> None:
         """Works like `send`, but overtakes the output that `hold` has held back."""
-        self._write()
+        self.flush()
         self._emit(output)
 
     def hold(self) -> None:
         """Holds back all further output, until the matching call of `release`."""
-        self._write()
-        self._held.parts.append([])
+        self.flush()
+        self.held.parts.append([])
 
     def release(self) -> None:
         """Ends the oldest `hold`."""
-        self._write()
-        for output in self._held.take_part():
+        self.flush()
+        for output in self.held.take_part():
             self._emit(output)
 
     def unsent_bytes(self) -> int:
         """Returns the size of the encoded output that the client has not read."""
-        if self.transport is None or self.transport.is_closing():
+        if self._transport.is_closing():
             return 0
-        return self.transport.get_write_buffer_size() + self._backlog_bytes["encoded"]
+        return self._transport.get_write_buffer_size() + self.backlog_bytes["encoded"]
 
     def unsent_shared_bytes(self) -> int:
-        return self._backlog_bytes["shared"]
+        return self.backlog_bytes["shared"]
 
-    def _buffer(self, reply: Any, protocol: int) -> int:
+    def add_reply(self, reply: Any, protocol: int) -> int:
         """Adds a reply to the output. Returns its size, which is an estimate for a large reply."""
-        has_room = self._reply_bytes < PIECE_BYTES and not self._backlog
+        has_room = self.reply_bytes < PIECE_BYTES and not self.backlog
         encoded = encode_short(reply, protocol) if has_room or reply is OK or type(reply) is int else None
         if encoded is None:
             pieces = encode_in_pieces(reply, protocol)
             encoded = next(pieces) if has_room else b""
             if not has_room or len(encoded) >= PIECE_BYTES:
                 unsent = Unsent(chain([encoded], pieces), estimated_bytes(reply), "reply")
-                self._write()
-                (self._held.add if self._held.parts else self._emit)(unsent)
+                self.flush()
+                (self.held.add if self.held.parts else self._emit)(unsent)
                 return unsent.size
         size = len(encoded)
-        self._replies.append(encoded)
-        self._reply_bytes += size
+        self.replies.append(encoded)
+        self.reply_bytes += size
         return size
 
-    def _write(self) -> None:
-        if self._replies:
-            encoded, self._replies, self._reply_bytes = b"".join(self._replies), [], 0
-            (self._held.add if self._held.parts else self._emit)(encoded)
+    def flush(self) -> None:
+        """Writes the buffered replies, or queues them behind held output or the backlog."""
+        if self.replies:
+            encoded, self.replies, self.reply_bytes = b"".join(self.replies), [], 0
+            (self.held.add if self.held.parts else self._emit)(encoded)
+
+    def close_when_written(self) -> None:
+        if self.backlog and self.drained is not None:
+            self.drained.add_done_callback(lambda _: self.close_when_written())
+        else:
+            self._transport.close()
 
     def _emit(self, output: bytes | Unsent) -> None:
-        if self.transport is None or self.transport.is_closing():
+        if self._transport.is_closing():
             return
         if isinstance(output, bytes):
-            if not self._backlog:
-                self._written_bytes += len(output)
-                self._send(output)
+            if not self.backlog:
+                self.written_bytes += len(output)
+                self.transmit(output)
                 return
             output = Unsent(iter([output]), len(output), "encoded")
-        self._backlog.append(output)
-        self._backlog_bytes[output.kind] += output.size
-        self._on_congested()
+        self.backlog.append(output)
+        self.backlog_bytes[output.kind] += output.size
+        self._mark_congested()
         self._write_backlog_soon()
 
     def _write_backlog_soon(self) -> None:
@@ -167,10 +192,9 @@ class Output(asyncio.Protocol):
 
     def _write_backlog(self) -> None:
         """Encodes and writes about one piece. Output that is already encoded costs little, so it does not count."""
-        assert self.transport is not None
         self._next_turn, left = None, PIECE_BYTES
-        while self._backlog and left > 0 and not self._is_paused and not self.transport.is_closing():
-            pieces, size, kind = self._backlog[0]
+        while self.backlog and left > 0 and not self.is_paused and not self._transport.is_closing():
+            pieces, size, kind = self.backlog[0]
             try:
                 piece = next(pieces, None)
             except Exception:
@@ -178,38 +202,32 @@ class Output(asyncio.Protocol):
                 self.abort()
                 raise
             if piece is None:
-                self._backlog.popleft()
-                self._backlog_bytes[kind] -= size
+                self.backlog.popleft()
+                self.backlog_bytes[kind] -= size
             else:
                 left -= 0 if kind == "encoded" else len(piece)
-                self._written_bytes += len(piece)
-                self._send(piece)
-        if self._is_paused or self.transport.is_closing():
+                self.written_bytes += len(piece)
+                self.transmit(piece)
+        if self.is_paused or self._transport.is_closing():
             return
-        if self._backlog:
+        if self.backlog:
             self._write_backlog_soon()
         else:
+            self._mark_drained()
             self._on_drained()
 
     def _drop_backlog(self) -> None:
-        self._backlog.clear()
-        self._backlog_bytes = dict.fromkeys(self._backlog_bytes, 0)
+        self.backlog.clear()
+        self.backlog_bytes = dict.fromkeys(self.backlog_bytes, 0)
 
-    def _close_after_output(self) -> None:
-        assert self.transport is not None
-        if self._backlog and self._drained is not None:
-            self._drained.add_done_callback(lambda _: self._close_after_output())
-        else:
-            self.transport.close()
+    def _mark_congested(self) -> None:
+        if self.drained is None:
+            self.drained = asyncio.get_running_loop().create_future()
 
-    def _on_congested(self) -> None:
-        if self._drained is None:
-            self._drained = asyncio.get_running_loop().create_future()
-
-    def _on_drained(self) -> None:
-        if self._drained is not None:
-            settle(self._drained, None)
-            self._drained = None
+    def _mark_drained(self) -> None:
+        if self.drained is not None:
+            settle(self.drained, None)
+            self.drained = None
 
 
 def _size_of(output: bytes | Unsent) -> int:

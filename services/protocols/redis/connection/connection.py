@@ -7,7 +7,12 @@ A command takes one of three paths:
     all other commands              run in an asyncio task, which ends when no command is left
 
 While the client does not read its replies, the connection runs no commands.
-`services.protocols.redis.connection.flow_control` limits the input.
+
+The connection decides what runs next. Its parts do the rest, and each uses only those below it:
+
+    `LocalHits`, `Responder`  build the replies, and record them in the metrics
+    `FlowControl`             pauses and resumes reading, and reports the memory to the node's budget
+    `Output`                  buffers and writes replies and push messages
 """
 
 import asyncio
@@ -21,7 +26,7 @@ from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.base.api.errors import refused
 
-from ..client_state.output import HELD_BYTES_MAX
+from ..client_state.output import HELD_BYTES_MAX, Output
 from ..pubsub.channels import Channels
 from ..resp.parser import SINGLE_BYTES_MAX, CommandParser, ProtocolError
 from ..resp.replies import RedisError, encode
@@ -29,27 +34,24 @@ from ..scripts.permission import may_use_lua
 from ..session import ConnectionMemory, Session
 from ..table import COMMANDS, Arguments
 from .abandoned_commands import AbandonedCommandDetector
-from .answering import Answering, ClientCommand
-from .flow_control import command_limits
+from .answering import ClientCommand, Responder
+from .flow_control import FlowControl, command_limits
 from .graceful_close import Finisher
-from .local_hits import known_reads, read_of, remember
-from .memory_budget import FREE_BYTES, MemoryBudget
+from .local_hits import LocalHits, known_reads, read_of, remember
+from .memory_budget import FREE_BYTES
+from .turn import BYTES_PER_TURN, COMMANDS_PER_TURN, Turn
 
 #: Maximum number of reply bytes that are buffered before they are written.
 WRITTEN_BYTES_MAX = 64 * 1024
-#: A connection yields to the event loop after this many commands or this many reply bytes.
-COMMANDS_PER_TURN, BYTES_PER_TURN = 200, 32 * 1024
 #: A command with more words runs by itself.
 WORDS_MAX = 1_000
-#: During a blocking command such as `BLPOP`, up to this many further bytes are read, to notice a disconnect.
-BLOCKED_BYTES_MAX = 1 << 20
 
 TASK_NAME = "serve a client of Redis"
 
 log = SparseLog(get_logger("services.redis"))
 
 
-class RedisConnection(Answering):
+class RedisConnection(asyncio.Protocol):
     """The asyncio protocol of one Redis client connection.
 
     Args:
@@ -57,24 +59,32 @@ class RedisConnection(Answering):
         on_close: called when the connection has ended.
     """
 
+    __slots__ = (
+        "_abandoned_commands", "_broken", "_channels", "_finisher", "_flow", "_hits", "_is_eof", "_is_fast_path_open",
+        "_is_lost", "_is_serving", "_next_push", "_on_close", "_on_open", "_parser", "_responder", "_turn", "output",
+        "session", "task", "transport", "usage",
+    )  # fmt: skip
+
     def __init__(
         self,
         on_open: "Callable[[RedisConnection, asyncio.Transport], Session]",
         on_close: "Callable[[RedisConnection], None]",
     ) -> None:
-        super().__init__()
         self._on_open = on_open
         self._on_close = on_close
-        #: True if `data_received` may handle a single short command without buffering it (the fast path).
+        self.transport: asyncio.Transport | None = None
+        #: Stays None if `on_open` rejects the client. The connection then has no parts except `output`.
+        self.session: Session | None = None
+        #: True while a command runs.
+        self._is_serving = False
+        #: True if `data_received` may handle a single short command without buffering it (the fast path), provided
+        #: that the output is drained.
         self._is_fast_path_open = False
         #: Set while commands run in a task.
         self.task: asyncio.Task[None] | None = None
         #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
         self._is_eof = self._is_lost = False
-        #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
-        self._reads_until = 0
-        #: Commands and reply bytes since this connection last yielded to the event loop.
-        self._turn_commands = self._turn_bytes = 0
+        self._turn = Turn()
         #: The protocol error after which no more input is parsed.
         self._broken: RedisError | None = None
         #: A callback that builds the next push message. None if no push message is scheduled.
@@ -85,6 +95,7 @@ class RedisConnection(Answering):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        self.output = Output(self.transport, self._on_drained)
         try:
             session = self._on_open(self, self.transport)
         except RedisError as error:
@@ -92,12 +103,12 @@ class RedisConnection(Answering):
             self.transport.close()
             return
         self.session = session
-        self._send = self.transport.write
         context = session.call.context
         self._parser = CommandParser(partial(command_limits, session))
-        self._budget = context.parts[MemoryBudget]
+        self._flow = FlowControl(session, self.transport, self._parser)
+        self._hits = LocalHits(session, self.usage, self._flow, self._turn)
+        self._responder = Responder(session, self.usage, self._flow, self._turn)
         self._channels = context.parts[Channels]
-        self._prepare_hits(session)
         self._abandoned_commands = context.parts[AbandonedCommandDetector]
         self._update_fast_path(session)
 
@@ -105,8 +116,7 @@ class RedisConnection(Answering):
         self._is_fast_path_open = False
         if self.session is not None:
             self.session.call.is_gone = True
-        self._drop_backlog()
-        super()._on_drained()
+        self.output.on_connection_lost()
         if self._is_serving:
             # As in Redis, the commands that were already received still run. `on_close` is called after them.
             self._is_lost = True
@@ -123,12 +133,15 @@ class RedisConnection(Answering):
             self._finisher.flush()
         return self._is_eof
 
-    def _on_congested(self) -> None:
-        super()._on_congested()
-        self._is_fast_path_open = False
+    def pause_writing(self) -> None:
+        self.output.pause()
+        if self._is_serving:
+            self._flow.continue_reading(is_serving=True)
+
+    def resume_writing(self) -> None:
+        self.output.resume()
 
     def _on_drained(self) -> None:
-        super()._on_drained()
         self._push_if_idle()
         if self.session is not None:
             self._update_fast_path(self.session)
@@ -142,14 +155,14 @@ class RedisConnection(Answering):
                 self._finisher.on_late_input(data)
             return
         words: Arguments | None = None
-        if self._is_fast_path_open and len(data) <= SINGLE_BYTES_MAX:
+        if self._is_fast_path_open and self.output.drained is None and len(data) <= SINGLE_BYTES_MAX:
             read = known_reads.get(data)
             if read is None or read.database != session.database:
                 words = self._parser.parse_single(data)
                 if read := None if words is None else read_of(words, session.database):
                     remember(data, read)
-            if read is not None and (reply := self._hit_reply(read, session.protocol)):
-                self._send(reply)
+            if read is not None and (reply := self._hits.reply_to(read)):
+                self.output.transmit(reply)
                 return
             words = words if read is None else read.words
         self._is_fast_path_open = False
@@ -163,21 +176,17 @@ class RedisConnection(Answering):
         if not self._is_serving:
             self._begin(session, transport)
             return
-        self._held.wake()
-        if self._is_paused:
-            self._continue_reading()
-        elif self._parser.total_bytes > self._reads_until:
-            transport.pause_reading()
+        self.output.held.wake()
+        self._flow.on_input_while_serving()
 
     def on_blocked(self) -> None:
         """Keeps reading during a blocking command, so that `BLPOP` pops nothing for a client that has left."""
-        assert self.transport is not None and self.session is not None
-        self._blocked_s, self.usage.active_s = perf_counter(), asyncio.get_running_loop().time()
+        assert self.session is not None
+        self._responder.blocked_s, self.usage.active_s = perf_counter(), asyncio.get_running_loop().time()
         if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
             self._end_wait()
-        elif self._parser.unparsed_bytes < BLOCKED_BYTES_MAX:
-            self._reads_until = self._parser.total_bytes + BLOCKED_BYTES_MAX - self._parser.unparsed_bytes
-            self.transport.resume_reading()
+        else:
+            self._flow.read_while_blocked()
 
     def _end_wait(self) -> None:
         """Ends a blocking command. The connection then closes without a reply."""
@@ -197,11 +206,11 @@ class RedisConnection(Answering):
             self._push_now()
 
     def _push_now(self) -> None:
-        if self._drained is None:
+        if self.output.drained is None:
             build_message, self._next_push = self._next_push, None
             message = None if build_message is None else build_message()
             if message is not None and self.session is not None:
-                self.send(encode(message, self.session.protocol))
+                self.output.send(encode(message, self.session.protocol))
 
     def finish(self, *, may_continue: bool) -> asyncio.Future[None]:
         """Stops running commands, but keeps the connection open. The future completes after the last reply.
@@ -213,18 +222,21 @@ class RedisConnection(Answering):
         assert session is not None and transport is not None
         if self._finisher is None:
             self._finisher = Finisher(session, transport, self._parser, self._is_busy, self.usage.opened_s)
-            self._send, self._is_fast_path_open = self._finisher.write, False
+            self.output.transmit, self._is_fast_path_open = self._finisher.write, False
         self._end_wait()
         session.is_ending |= not may_continue
         # Do not wait for a client that is not reading its replies.
-        if not self._is_serving or (session.is_ending and self._is_paused):
+        if not self._is_serving or (session.is_ending and self.output.is_paused):
             self._finisher.on_idle()
         return self._finisher.done
 
     def leave(self, *, may_continue: bool = False) -> None:
         """Closes the connection after its last reply. See `finish`."""
         if self.session is not None:
-            self.finish(may_continue=may_continue).add_done_callback(lambda _: self._close_after_output())
+            self.finish(may_continue=may_continue).add_done_callback(lambda _: self.output.close_when_written())
+
+    def abort(self) -> None:
+        self.output.abort()
 
     def client_name(self) -> str:
         session = self.session
@@ -238,9 +250,21 @@ class RedisConnection(Answering):
         return -1 if socket is None else int(socket.fileno())
 
     def memory(self) -> ConnectionMemory:
-        output_bytes = self.unsent_bytes() + self._backlog_bytes["reply"] + self._backlog_bytes["shared"]
-        parser = self._parser
-        return ConnectionMemory(parser.unparsed_bytes, parser.returned_bytes, output_bytes, len(self._backlog))
+        parser, output = self._parser, self.output
+        output_bytes = output.unsent_bytes() + output.backlog_bytes["reply"] + output.backlog_bytes["shared"]
+        return ConnectionMemory(parser.unparsed_bytes, parser.returned_bytes, output_bytes, len(output.backlog))
+
+    @property
+    def delays_others(self) -> bool:
+        """See `FlowControl.delays_others`."""
+        return self.session is not None and self._flow.delays_others
+
+    def progress(self) -> tuple[object, int] | None:
+        """See `FlowControl.progress`."""
+        return None if self.session is None else self._flow.progress(is_serving=self._is_serving)
+
+    def _is_busy(self) -> bool:
+        return self._is_serving or bool(self.output.backlog)
 
     def _next(self) -> Arguments | None:
         """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""
@@ -256,7 +280,7 @@ class RedisConnection(Answering):
         """Decides whether the next command may take the fast path. Called when no command is left."""
         self._is_fast_path_open = (
             not self._is_serving
-            and self._drained is None
+            and self.output.drained is None
             and self._finisher is None
             and not self._parser.has_input
             and not session.is_ending
@@ -266,29 +290,30 @@ class RedisConnection(Answering):
     def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
         """Replies to consecutive local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is reached.
         Returns the first command that has no reply yet, or None."""
-        may_hit = session.can_read_directly and not self._held.parts
+        output, turn = self.output, self._turn
+        may_hit = session.can_read_directly and not output.held.parts
         while arguments is not None and not session.is_ending:
-            if not may_hit or self._drained is not None or self._turn_commands >= COMMANDS_PER_TURN:
+            if not may_hit or output.drained is not None or turn.commands >= COMMANDS_PER_TURN:
                 return arguments
             read = read_of(arguments, session.database)
-            if read is None or (reply := self._hit_reply(read, session.protocol)) is None:
+            if read is None or (reply := self._hits.reply_to(read)) is None:
                 return arguments
-            self._replies.append(reply)
-            self._reply_bytes += len(reply)
-            self._turn_commands += 1
-            if self._reply_bytes > WRITTEN_BYTES_MAX:
-                self._write()
+            output.replies.append(reply)
+            output.reply_bytes += len(reply)
+            turn.commands += 1
+            if output.reply_bytes > WRITTEN_BYTES_MAX:
+                output.flush()
             arguments = parsed.pop() if (parsed := self._parser.parsed) else self._next()
         if self._broken is not None and not session.is_ending:
             session.is_ending = True
-            self._reply(session, self._broken)
+            self._responder.reply(self._broken)
         return None
 
     def _begin(self, session: Session, transport: asyncio.Transport) -> None:
         """Starts to run the received commands. Replies at once where possible."""
-        self._turn_commands = self._turn_bytes = 0
+        self._turn.commands = self._turn.reply_bytes = 0
         arguments = self._reply_local_hits(session, self._next())
-        self._write()
+        self.output.flush()
         # A task parses the remaining chunks of a long command, with a pause after each.
         if arguments is None and not self._parser.chunks:
             self._end(session, transport)
@@ -299,7 +324,7 @@ class RedisConnection(Answering):
         """Starts a command that cannot get its reply at once, and the buffered commands after it."""
         self._is_serving = True
         batch, following = self._collect_batch(session, arguments)
-        if batch and following is None and not (self._drained or self._broken or self._channels.counted):
+        if batch and following is None and not (self.output.drained or self._broken or self._channels.counted):
             self._run_batch(session, transport, batch)
         else:
             self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
@@ -307,7 +332,7 @@ class RedisConnection(Answering):
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
         """Resumes reading or closes the connection, after all commands have their replies."""
         self._is_serving = False
-        self._turn_commands = self._turn_bytes = 0
+        self._turn.commands = self._turn.reply_bytes = 0
         if self._is_lost:
             self._close()
             return
@@ -317,16 +342,17 @@ class RedisConnection(Answering):
             session.is_ending |= self._is_eof
             self._finisher.on_idle()
         if self._is_eof or (session.is_ending and self._finisher is None):
-            self._close_after_output()
+            self.output.close_when_written()
         else:
             self._update_fast_path(session)
-            self._release_commands(session)
-            self._continue_reading()
+            self._flow.release_commands()
+            self._flow.continue_reading(is_serving=False)
 
     def _close(self) -> None:
         if self._finisher is not None:
             settle(self._finisher.done, None)
-        self._release_all()
+        if self.session is not None:
+            self._flow.release_all()
         self._on_close(self)
 
     def _collect_batch(
@@ -357,13 +383,13 @@ class RedisConnection(Answering):
         """Runs the commands in a batch, without a task. Used when no other command is buffered."""
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
-            rest = self._reply_all(session, batch, answered.result(), began)
-            if rest or self._backlog or self._parser.returned_bytes > FREE_BYTES:
+            rest = self._responder.reply_all(batch, answered.result(), began)
+            if rest or self.output.backlog or self._parser.returned_bytes > FREE_BYTES:
                 self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
             elif self._parser.has_input:
                 self._begin(session, transport)
             else:
-                self._write()
+                self.output.flush()
                 self._end(session, transport)
 
         began = perf_counter()
@@ -373,53 +399,54 @@ class RedisConnection(Answering):
         self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand], following: Arguments | None
     ) -> None:
         """Runs `batch`, then `following`, and then all other buffered commands."""
+        output, flow, responder, turn = self.output, self._flow, self._responder, self._turn
         try:
             while not session.is_ending:
-                if self._replies:
+                if output.replies:
                     # Send the finished replies as soon as the next command has to wait.
-                    asyncio.get_running_loop().call_soon(self._write)
+                    asyncio.get_running_loop().call_soon(output.flush)
                 if self._channels.counted is not None:
                     await self._channels.wait_counted([words for _, words in batch] or [following or []])
                 if batch and batch[0][0].right == "reader":
                     # The leader has stopped at this read. There, it might have to wait behind a long script.
-                    await self._answer(session, batch.pop(0)[1])
+                    await responder.answer(batch.pop(0)[1])
                 elif batch:
                     began = perf_counter()
-                    batch = self._reply_all(session, batch, await session.submit_batch(batch), began)
+                    batch = responder.reply_all(batch, await session.submit_batch(batch), began)
                 elif following is not None:
-                    await self._answer(session, following)
+                    await responder.answer(following)
                     following = None
                 if self._next_push is not None:
                     self._push_now()
-                if self._reply_bytes > WRITTEN_BYTES_MAX:
-                    self._write()
-                if self._held.parts:
-                    await self._held.drain(HELD_BYTES_MAX)
-                if self._drained is not None:
-                    await self._wait_drained()
-                if self._turn_commands >= COMMANDS_PER_TURN or self._turn_bytes >= BYTES_PER_TURN:
-                    self._turn_commands = self._turn_bytes = 0
+                if output.reply_bytes > WRITTEN_BYTES_MAX:
+                    output.flush()
+                if output.held.parts:
+                    await output.held.drain(HELD_BYTES_MAX)
+                if output.drained is not None:
+                    await flow.wait_drained()
+                if turn.commands >= COMMANDS_PER_TURN or turn.reply_bytes >= BYTES_PER_TURN:
+                    turn.commands = turn.reply_bytes = 0
                     await asyncio.sleep(0)
                 if batch:
                     continue
-                self._release_commands(session, keeps_last=following is not None)
-                if self._record_memory() and session.queue is not None:
-                    await self._reserve(0)
+                flow.release_commands(keeps_last=following is not None)
+                if flow.record_memory() and session.queue is not None:
+                    await flow.reserve(0)
                 following = self._reply_local_hits(session, self._next() if following is None else following)
                 if following is not None:
                     batch, following = self._collect_batch(session, following)
                 elif self._parser.chunks:
                     await asyncio.sleep(0)
-                    if self._record_memory():
-                        await self._reserve(0)
-                elif self._held.parts and not (self._is_eof or transport.is_closing()):
+                    if flow.record_memory():
+                        await flow.reserve(0)
+                elif output.held.parts and not (self._is_eof or transport.is_closing()):
                     # Keep reading, so that a further `SUBSCRIBE` does not wait for the confirmation of this one.
-                    self._continue_reading()
-                    await self._held.wait()
+                    flow.continue_reading(is_serving=True)
+                    await output.held.wait()
                 else:
                     break
-            self._write()
-            await self._held.drain()
+            output.flush()
+            await output.held.drain()
         except Exception as error:
             # Abort the connection, because later replies might no longer match their commands.
             log.error("a connection failed", repr(type(error)), exc_info=error)

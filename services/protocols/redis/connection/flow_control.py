@@ -12,7 +12,6 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.request_limits import limits_of
 
-from ..client_state.output import Output
 from ..resp.parser import ARGUMENTS_PER_ITEM, TOO_LARGE, CommandParser
 from ..resp.replies import RedisError, estimated_bytes
 from ..session import Session
@@ -21,6 +20,8 @@ from .memory_budget import FREE_BYTES, MemoryBudget
 
 #: Maximum bytes that a connection reads ahead.
 READ_AHEAD_BYTES_MAX = 256 << 20
+#: During a blocking command such as `BLPOP`, up to this many further bytes are read, to notice a disconnect.
+BLOCKED_BYTES_MAX = 1 << 20
 #: Maximum size of a command, and of the input that is read ahead, before the client has authenticated.
 UNAUTHENTICATED_BYTES_MAX = 256 << 10
 #: Memory overhead per watched key.
@@ -29,81 +30,57 @@ WATCHED_OVERHEAD_BYTES = 300
 log = SparseLog(get_logger("services.redis"))
 
 
-class Flow(Output):
-    """The flow control of `services.protocols.redis.connection.connection.RedisConnection`."""
+class FlowControl:
+    """The flow control of one connection, and its account in the budget. Nothing else pauses or resumes reading.
 
-    _parser: CommandParser
-    _budget: MemoryBudget
+    The argument `is_serving` of the methods is True while a command runs.
+    """
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.session: Session | None = None
-        #: True while a command runs.
-        self._is_serving = False
+    __slots__ = (
+        "_budget", "_output", "_parser", "_queued_bytes", "_reads_until", "_reservation", "_session", "_transport",
+        "expected_bytes", "reserved_bytes",
+    )  # fmt: skip
+
+    def __init__(self, session: Session, transport: asyncio.Transport, parser: CommandParser) -> None:
+        self._session = session
+        self._transport = transport
+        self._parser = parser
+        self._output = session.output
+        self._budget = session.call.context.parts[MemoryBudget]
+        #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
+        self._reads_until = 0
         #: The memory of the open transaction when the running command began. It is still in use during `EXEC`.
         self._queued_bytes = 0
         #: The memory that is set aside for the reply to the running command, and the wait for that memory.
-        self._reserved_bytes = 0
+        self.reserved_bytes = 0
         self._reservation: asyncio.Future[None] | None = None
         #: The size of the reply to the next command, if it is known in advance.
-        self._expected_bytes = 0
-
-    def pause_writing(self) -> None:
-        super().pause_writing()
-        if self._is_serving:
-            self._continue_reading()
+        self.expected_bytes = 0
 
     @property
     def delays_others(self) -> bool:
         """True if this connection holds memory that other connections wait for."""
-        return self.session is not None and bool(self._budget.waiting) and self in self._budget.held
+        return bool(self._budget.waiting) and self in self._budget.held
 
-    def progress(self) -> tuple[object, int] | None:
+    def progress(self, *, is_serving: bool) -> tuple[object, int] | None:
         """Returns the kind of the current transfer and the bytes transferred so far. Returns None if the server is
         not waiting for the client. Used to detect slow clients."""
-        if self.transport is None or self.session is None or self in self._budget.waiting:
+        if self in self._budget.waiting:
             return None
-        position = self._parser.total_bytes + self._written_bytes - self.transport.get_write_buffer_size()
-        if self.delays_others and (self._is_paused or not self._is_serving or self.session.waiter is not None):
+        is_paused = self._output.is_paused
+        position = self._parser.total_bytes + self._output.written_bytes - self._transport.get_write_buffer_size()
+        if self.delays_others and (is_paused or not is_serving or self._session.waiter is not None):
             return "memory", position
-        if self._is_paused or self.transport.is_closing():
+        if is_paused or self._transport.is_closing():
             return "replies", position
-        return ("command", position) if not self._is_serving and self._parser.has_input else None
+        return ("command", position) if not is_serving and self._parser.has_input else None
 
-    def _is_busy(self) -> bool:
-        return self._is_serving or bool(self._backlog)
-
-    def _record_memory(self) -> bool:
-        """Updates the budget. Returns True if the connection needs the budget's permission to read more."""
-        input_bytes = self._parser.held_bytes + self._queued_bytes
-        size = input_bytes + self._reserved_bytes + self._backlog_bytes["reply"]
-        if size > FREE_BYTES or self in self._budget.held:
-            if input_bytes <= FREE_BYTES and self._reservation is None and self in self._budget.waiting:
-                self._budget.waiting.pop(self)()
-            self._budget.record(self, size)
-        return input_bytes > FREE_BYTES
-
-    def _release_commands(self, session: Session, *, keeps_last: bool = False) -> None:
-        """Stops counting the commands that the parser has returned, because they have their replies."""
-        self._parser.returned_bytes = self._parser.last_bytes if keeps_last else 0
-        self._queued_bytes = session.queued_size.memory_bytes
-        if session.watch is not None:
-            self._queued_bytes += session.watch.size + WATCHED_OVERHEAD_BYTES * len(session.watch.versions)
-
-    def _release_all(self) -> None:
-        if self.session is not None:
-            # The connection is part of a reference cycle, so its input would stay until a garbage collection.
-            self._parser.clear()
-            self._budget.waiting.pop(self, None)
-            self._budget.record(self, 0)
-
-    def _continue_reading(self) -> None:
+    def continue_reading(self, *, is_serving: bool) -> None:
         """Reads more input as soon as the limits allow it."""
-        transport, needs_budget = self.transport, self._record_memory()
-        assert transport is not None and self.session is not None
+        transport, needs_budget = self._transport, self.record_memory()
         if transport.is_closing():
             return
-        if self._is_serving and (self._reservation or self._parser.unparsed_bytes >= _read_ahead_max(self.session)):
+        if is_serving and (self._reservation or self._parser.unparsed_bytes >= _read_ahead_max(self._session)):
             transport.pause_reading()
         elif not needs_budget:
             transport.resume_reading()
@@ -111,19 +88,56 @@ class Flow(Output):
             transport.pause_reading()
             self._budget.request(self, lambda: None if transport.is_closing() else transport.resume_reading())
 
-    async def _wait_drained(self) -> None:
-        if self._is_paused:
-            self._continue_reading()
-        if self._drained is not None:
-            await self._drained
-        self._record_memory()
+    def on_input_while_serving(self) -> None:
+        if self._output.is_paused:
+            self.continue_reading(is_serving=True)
+        elif self._parser.total_bytes > self._reads_until:
+            self._transport.pause_reading()
 
-    async def _answer_within_budget(self, session: Session, arguments: Arguments) -> Any:
+    def read_while_blocked(self) -> None:
+        if self._parser.unparsed_bytes < BLOCKED_BYTES_MAX:
+            self._reads_until = self._parser.total_bytes + BLOCKED_BYTES_MAX - self._parser.unparsed_bytes
+            self._transport.resume_reading()
+
+    async def wait_drained(self) -> None:
+        """Waits between two commands until the client has read the output, and reads ahead in the meantime."""
+        if self._output.is_paused:
+            self.continue_reading(is_serving=True)
+        if self._output.drained is not None:
+            await self._output.drained
+        self.record_memory()
+
+    def record_memory(self) -> bool:
+        """Updates the budget. Returns True if the connection needs the budget's permission to read more."""
+        input_bytes = self._parser.held_bytes + self._queued_bytes
+        size = input_bytes + self.reserved_bytes + self._output.backlog_bytes["reply"]
+        if size > FREE_BYTES or self in self._budget.held:
+            if input_bytes <= FREE_BYTES and self._reservation is None and self in self._budget.waiting:
+                self._budget.waiting.pop(self)()
+            self._budget.record(self, size)
+        return input_bytes > FREE_BYTES
+
+    def release_commands(self, *, keeps_last: bool = False) -> None:
+        """Stops counting the commands that the parser has returned, because they have their replies."""
+        session = self._session
+        self._parser.returned_bytes = self._parser.last_bytes if keeps_last else 0
+        self._queued_bytes = session.queued_size.memory_bytes
+        if session.watch is not None:
+            self._queued_bytes += session.watch.size + WATCHED_OVERHEAD_BYTES * len(session.watch.versions)
+
+    def release_all(self) -> None:
+        # The connection is part of a reference cycle, so its input would stay until a garbage collection.
+        self._parser.clear()
+        self._budget.waiting.pop(self, None)
+        self._budget.record(self, 0)
+
+    async def run_within_budget(self, arguments: Arguments) -> Any:
         """Runs one command. If there is no memory for the reply to a read, waits and then reads again."""
+        session = self._session
         if arguments is TOO_LARGE:
             session.is_aborted = session.queue is not None
             raise _too_large(session)
-        size, self._expected_bytes = self._expected_bytes, 0
+        size, self.expected_bytes = self.expected_bytes, 0
         if size <= FREE_BYTES:
             reply = await session.answer(arguments)
             if self._budget.held_bytes < self._budget.bytes_max:
@@ -132,23 +146,24 @@ class Flow(Output):
             if not command.is_read or command.on_session or (size := estimated_bytes(reply)) <= FREE_BYTES:
                 return reply
             del reply
-        await self._reserve(size)
+        await self.reserve(size)
         return await session.answer(arguments)
 
-    def _check_overdraft(self, session: Session) -> None:
-        self._record_memory()
-        if self._backlog_bytes["reply"] > FREE_BYTES and self._budget.is_overdrawn_for(self):
-            advice = "raise MUFAKAT_CACHE_COMMAND_BYTES_MAX"
-            log.warning("no memory for the reply to a Redis client", address=session.call.asked_from, advice=advice)
-            session.is_ending = True
-            self.abort()
+    def abort_if_overdrawn(self) -> None:
+        """Disconnects the client if the node has no memory for the large reply in its backlog."""
+        self.record_memory()
+        if self._output.backlog_bytes["reply"] > FREE_BYTES and self._budget.is_overdrawn_for(self):
+            address, advice = self._session.call.asked_from, "raise MUFAKAT_CACHE_COMMAND_BYTES_MAX"
+            log.warning("no memory for the reply to a Redis client", address=address, advice=advice)
+            self._session.is_ending = True
+            self._output.abort()
 
-    async def _reserve(self, size: int) -> None:
+    async def reserve(self, size: int) -> None:
         """Waits until the connection may take more memory, and sets `size` bytes aside for the next reply."""
 
         def proceed() -> None:
-            self._reserved_bytes = size
-            self._record_memory()
+            self.reserved_bytes = size
+            self.record_memory()
             settle(reservation, None)
 
         reservation = self._reservation = asyncio.get_running_loop().create_future()

@@ -16,7 +16,8 @@ from ..resp.values import from_json
 from ..session import Session
 from ..table import COMMANDS, ONE_KEY, Arguments, Command
 from ..views import Views
-from .flow_control import Flow
+from .flow_control import FlowControl
+from .turn import Turn
 
 #: A longer key is read in a task, which checks its length before it converts the key to a name.
 KEY_BYTES_MAX = 16 << 10
@@ -61,15 +62,19 @@ def remember(encoded: bytes, read: Read) -> None:
         known_reads[encoded] = read
 
 
-class Hits(Flow):
-    """The local hits of `services.protocols.redis.connection.connection.RedisConnection`. They require
-    `Session.can_read_directly`."""
+class LocalHits:
+    """Builds the replies to the local hits of one connection. They require `Session.can_read_directly`."""
 
-    usage: Usage
-    _turn_commands: int
+    __slots__ = (
+        "_call", "_counts", "_flow", "_get_buckets", "_hit", "_hits", "_monitors", "_served", "_session", "_slow",
+        "_turn", "_usage", "_view",
+    )  # fmt: skip
 
-    def _prepare_hits(self, session: Session) -> None:
+    def __init__(self, session: Session, usage: Usage, flow: FlowControl, turn: Turn) -> None:
         self._session = session
+        self._usage = usage
+        self._flow = flow
+        self._turn = turn
         self._call, context = session.call, session.call.context
         coherence = context.parts[Coherence]
         self._hit = coherence.hit
@@ -81,7 +86,7 @@ class Hits(Flow):
         self._slow = context.parts[SlowCommands]
         self._monitors = session.monitors
 
-    def _hit_reply(self, read: Read, protocol: int) -> bytes | None:
+    def reply_to(self, read: Read) -> bytes | None:
         """Returns the encoded reply. Returns None unless the read is a local hit with a short reply."""
         if self._monitors or self._slow.includes_hits or self._session.dropped_replies:
             # The command then runs in a task, which shows it, measures its duration or drops its reply.
@@ -92,14 +97,14 @@ class Hits(Flow):
         if held is None:
             return None
         if read.command.name != "get":
-            reply = self._run_read(read, held, protocol)
+            reply = self._run_read(read, held, self._session.protocol)
         elif reply := held.redis_answer or self._encode_string(held):
             # This takes a few microseconds. Reading the clock would slow it down, so use the first bucket.
             self._get_buckets[0] += 1
         if reply is not None:
             self._served.cache_reads += 1
             self._hits.value += 1
-            self.usage.requests += 1
+            self._usage.requests += 1
             self._session.last_command = read.command.name
         return reply
 
@@ -114,7 +119,7 @@ class Hits(Flow):
             return None
         if len(encoded) >= PIECE_BYTES:
             return None
-        self._turn_commands += self._view.work_steps // STEPS_PER_COMMAND
+        self._turn.commands += self._view.work_steps // STEPS_PER_COMMAND
         self._counts.done(read.command.name).observe(perf_counter() - began)
         return encoded
 
@@ -123,6 +128,6 @@ class Hits(Flow):
         if held.line is None or not isinstance(value := held.line.value, bytes):
             return None
         if len(value) > PIECE_BYTES:
-            self._expected_bytes = len(value)
+            self._flow.expected_bytes = len(value)
             return None
         return held.keep("redis_answer", encode(from_json(value), 2))

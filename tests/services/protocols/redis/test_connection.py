@@ -107,7 +107,7 @@ async def test_a_client_that_does_not_read_is_paused_and_then_disconnected(redis
     client.writer.transport.pause_reading()
     client.writer.write(said("GET", "a") * 2_000)
     (connection,) = redis.listeners["node1"]._open
-    await eventually(lambda: connection._is_paused)
+    await eventually(lambda: connection.output.is_paused)
     assert connection.transport.get_write_buffer_size() < 3_000_000
     for now in (0.0, 1.0, 100.0):
         redis.listeners["node1"]._look_at(connection, now)

@@ -59,12 +59,12 @@ async def test_a_message_waits_for_the_end_of_a_large_reply(redis, client, other
     await client.together(("HELLO", 3), ("SUBSCRIBE", "news"))
     connection = await stop_reading(redis, client)
     client.writer.write(said("ECHO", LARGE) + said("QUIT"))
-    await eventually(lambda: connection._is_paused)
+    await eventually(lambda: connection.output.is_paused)
 
     await other("PUBLISH", "news", "a")
-    await eventually(lambda: len(connection._backlog) == 2)
+    await eventually(lambda: len(connection.output.backlog) == 2)
 
-    assert connection.unsent_bytes() < 1 << 20
+    assert connection.output.unsent_bytes() < 1 << 20
     client.writer.transport.resume_reading()
     assert [await client.heard() for _ in range(3)] == [LARGE, [b"message", b"news", b"a"], "OK"]
 
@@ -131,7 +131,7 @@ async def test_a_stalled_client_delays_only_large_commands_until_its_timeout(red
         stalled = await redis.connect()
         connection = await stop_reading(redis, stalled)
         stalled.writer.write(STALLS[stall])
-        await eventually(lambda each=connection: budget.held.get(each, 0) > 2_600_000)
+        await eventually(lambda each=connection: budget.held.get(each._flow, 0) > 2_600_000)
 
     replies = asyncio.gather(waiting[0]("ECHO", LARGE), waiting[1]("MGET", *"aaa"))
     await eventually(lambda: len(budget.waiting) == 2 and connection.progress())

@@ -98,7 +98,7 @@ async def test_a_blocked_client_does_not_hold_back_its_invalidations(redis, clie
 async def test_invalidations_wait_for_a_slow_target(redis, client, other, target, monkeypatch):
     await redirect(client, target, "BCAST")
     with monkeypatch.context() as patch:
-        patch.setattr(sessions(redis)[target.id].output, "unsent_bytes", lambda: CHANGED_BYTES_MAX + 1)
+        patch.setitem(sessions(redis)[target.id].output.backlog_bytes, "encoded", CHANGED_BYTES_MAX + 1)
         await other("SET", "a", 1)
         await other("SET", "b", 1)
         assert [b"pong", b""] == await target("PING")
