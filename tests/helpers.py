@@ -15,8 +15,9 @@ from typing import Any
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from mufakat_server.common.net.http_fast_path import Find
-from mufakat_server.common.net.listener import Limits, ListenerRunner
+from mufakat_server.common.net.client_limits import Limits
+from mufakat_server.common.net.http_connection import Find
+from mufakat_server.common.net.listener import ListenerRunner
 
 #: Polling interval of `eventually`, in seconds.
 POLL_SECONDS = 0.005

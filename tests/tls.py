@@ -11,7 +11,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from mufakat_server.common.net.listener import Limits, ListenerRunner
+from mufakat_server.common.net.client_limits import Limits
+from mufakat_server.common.net.listener import ListenerRunner
 from mufakat_server.common.net.tls import Tls, TlsFiles
 from mufakat_server.common.net.tls_site import TlsSite
 

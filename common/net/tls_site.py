@@ -19,7 +19,8 @@ from aiohttp import web
 
 from ..settings.parsers import join_address
 from ..telemetry.logs import SparseLog, get_logger
-from .listener import Listener, ListenerRunner, counted_address
+from .client_limits import counted_address
+from .listener import Listener, ListenerRunner
 from .tls import Tls
 
 #: Time from connecting to the end of the handshake.

@@ -1,4 +1,4 @@
-"""Tests the HTTP fast path (common/net/http_fast_path.py), which handles requests before they reach the aiohttp
+"""Tests the HTTP fast path (common/net/http_connection.py), which handles requests before they reach the aiohttp
 application.
 
 Ordering, timeouts and shutdown must work the same as for requests that the application handles.
@@ -18,7 +18,12 @@ from aiohttp.http import RawRequestMessage
 from aiohttp.test_utils import TestServer
 from aiohttp.web_protocol import RequestHandler
 
-from mufakat_server.common.net.http_fast_path import HEAD_BYTES_MAX, SMALL_BODY_BYTES_MAX, Answer, DirectHandler
+from mufakat_server.common.net.http_connection import (
+    HEAD_BYTES_MAX,
+    SMALL_BODY_BYTES_MAX,
+    FastHandler,
+    HttpConnection,
+)
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"
@@ -30,7 +35,7 @@ class Served:
 
     node: TestServer
 
-    def connections(self) -> list[DirectHandler]:
+    def connections(self) -> list[HttpConnection]:
         return self.node.runner.server.connections
 
     def __init__(self) -> None:
@@ -39,10 +44,10 @@ class Served:
         self.app = web.Application()
         self.app.router.add_route("*", "/{path:.*}", self.ordinary)
 
-    def find(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
+    def find(self, message: RawRequestMessage, body_bytes: int) -> FastHandler | None:
         return self.direct if message.path.startswith("/direct") else None
 
-    async def direct(self, connection: DirectHandler, message: RawRequestMessage, body: bytes) -> None:
+    async def direct(self, connection: HttpConnection, message: RawRequestMessage, body: bytes) -> None:
         if message.path.endswith("/wait"):
             self.waiting += 1
             try:
@@ -139,7 +144,7 @@ async def test_a_repeated_request_head_is_not_parsed_again(monkeypatch: pytest.M
     parsed = []
     parse = RequestHandler.data_received
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("mufakat_server.common.net.http_fast_path._heads", {})
+    monkeypatch.setattr("mufakat_server.common.net.http_connection._heads", {})
     async with connected() as (_, reader, writer):
         for body in (b"first", b"other", b"third"):
             writer.write(post(b"/direct/again", body))
@@ -153,13 +158,13 @@ async def test_a_repeated_request_head_is_not_parsed_again(monkeypatch: pytest.M
 async def test_heads_are_still_cached_if_the_first_request_arrives_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy node, a new client's request can arrive before aiohttp starts to wait for it."""
     parsed = []
-    parse, made = RequestHandler.data_received, DirectHandler.connection_made
+    parse, made = RequestHandler.data_received, HttpConnection.connection_made
     early = post(b"/direct/early", b"0")
     monkeypatch.setattr(
-        DirectHandler, "connection_made", lambda self, transport: (made(self, transport), self.data_received(early))
+        HttpConnection, "connection_made", lambda self, transport: (made(self, transport), self.data_received(early))
     )
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("mufakat_server.common.net.http_fast_path._heads", {})
+    monkeypatch.setattr("mufakat_server.common.net.http_connection._heads", {})
     async with connected() as (_, reader, writer):
         assert await answers(reader, 1) == ["/direct/early by the application 0;"]
         for body in (b"1", b"2", b"3"):
@@ -178,10 +183,10 @@ async def test_a_partial_head_after_an_early_request_is_not_lost(monkeypatch: py
     async with connected() as (_, reader, writer):
         writer.write(inner)
         assert await answers(reader, 1) == ["/direct/inner directly ;"]
-    made, half = DirectHandler.connection_made, b"POST /2 HTTP/1.1\r\nX-Said: "
+    made, half = HttpConnection.connection_made, b"POST /2 HTTP/1.1\r\nX-Said: "
     early = (post(b"/1", b"a" * (len(half) - 3)), half)
     monkeypatch.setattr(
-        DirectHandler, "connection_made", lambda self, way: (made(self, way), *map(self.data_received, early))
+        HttpConnection, "connection_made", lambda self, way: (made(self, way), *map(self.data_received, early))
     )
     async with connected() as (_, reader, writer):
         await answers(reader, 1)

@@ -12,8 +12,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
+from mufakat_server.common.net.client_limits import counted_address
+from mufakat_server.common.net.http_connection import HttpConnection
 from mufakat_server.common.net.json_bodies import json_response
-from mufakat_server.common.net.listener import HttpConnection, counted_address
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"

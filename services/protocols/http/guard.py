@@ -18,7 +18,7 @@ from multidict import CIMultiDictProxy, istr
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.hosts import ip_address, is_loopback, split_authority
-from mufakat_server.common.net.http_fast_path import note_token
+from mufakat_server.common.net.http_connection import note_token
 from mufakat_server.common.net.middleware import WHOLE_SERVER_PATHS
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.parsers import parse_address

@@ -9,7 +9,8 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
-from mufakat_server.common.net.listener import Limits, ListenerRunner, probe_silence
+from mufakat_server.common.net.client_limits import Limits
+from mufakat_server.common.net.listener import ListenerRunner, probe_silence
 from mufakat_server.common.net.tls import Tls
 from mufakat_server.common.net.tls_site import PortListener, TlsPort, TlsSite
 from mufakat_server.common.settings.config import Settings

@@ -28,7 +28,7 @@ from multidict import CIMultiDictProxy, istr
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import encode
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
-from mufakat_server.common.net.http_fast_path import Answer, DirectHandler, note_token
+from mufakat_server.common.net.http_connection import FastHandler, HttpConnection, note_token
 from mufakat_server.common.net.json_bodies import (
     JSON_CONTENT_TYPE,
     JSON_END,
@@ -274,7 +274,7 @@ async def _send_file(request: web.Request, operation: Operation, call: HttpCall,
 
 
 class FastPath:
-    """Selects the fast-path handler for a request. Implements `common.net.http_fast_path.Find`."""
+    """Selects the fast-path handler for a request. Implements `common.net.http_connection.Find`."""
 
     def __init__(self, context: NodeContext, table: Table, guard: Guard) -> None:
         self._guard = guard
@@ -286,7 +286,7 @@ class FastPath:
             for path in each.paths
         }
 
-    def __call__(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
+    def __call__(self, message: RawRequestMessage, body_bytes: int) -> FastHandler | None:
         # Strip the query only from a GET. A POST with a query matches no path here, and the normal path rejects it.
         path = message.path.partition("?")[0] if message.method == GET else message.path
         found = self._operations.get((message.method, path))
@@ -313,8 +313,8 @@ class _Operation:
         #: The latency observer for each response status.
         self._observe: dict[int, Callable[[float], None]] = {}
 
-    async def answer(self, connection: DirectHandler, message: RawRequestMessage, body: bytes) -> None:
-        """Handles one request. Implements `common.net.http_fast_path.Answer`."""
+    async def answer(self, connection: HttpConnection, message: RawRequestMessage, body: bytes) -> None:
+        """Handles one request. Implements `common.net.http_connection.FastHandler`."""
         started, status, answer = perf_counter(), CLIENT_CLOSED_REQUEST, b""
         operation, context = self._operation, self._context
         try:
@@ -340,7 +340,7 @@ class _Operation:
         if answer:
             await connection.send(answer)
 
-    async def _send_large(self, connection: DirectHandler, large: LargeResponse) -> None:
+    async def _send_large(self, connection: HttpConnection, large: LargeResponse) -> None:
         with closing(large), suppress(ConnectionError):
             await connection.send(_response_bytes(200, large))
             await large.send(connection.send, connection.transport)

@@ -10,7 +10,8 @@ from dataclasses import replace
 from itertools import count
 
 from mufakat_server.common.hosts import is_neighbour
-from mufakat_server.common.net.listener import CHECK_SECONDS, Limits, Progress, check_rate, counted_address
+from mufakat_server.common.net.client_limits import Limits, Progress, check_rate, counted_address
+from mufakat_server.common.net.listener import CHECK_SECONDS
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
 from mufakat_server.services.base.api.errors import refused

@@ -12,7 +12,7 @@ from aiohttp import hdrs, web
 from msgspec import Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
-from mufakat_server.common.net.http_fast_path import usage_of
+from mufakat_server.common.net.http_connection import usage_of
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.services.base.api.access import check_role
 from mufakat_server.services.base.api.advertising import site_for

@@ -22,7 +22,7 @@ from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
-from mufakat_server.common.net.http_fast_path import usage_of
+from mufakat_server.common.net.http_connection import usage_of
 from mufakat_server.common.net.json_bodies import decode_body, has_hung_up
 from mufakat_server.common.net.keepalive import set_tcp_options
 from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST
