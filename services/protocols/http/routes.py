@@ -44,7 +44,8 @@ from mufakat_server.services.base.api.call import TIMEOUT_DIGITS_MAX, Call
 from mufakat_server.services.base.api.operation import GET, File, Kind, Operation, Right, Text
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, ResultT
+from mufakat_server.services.base.replicated.machine import MachineT
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
@@ -75,7 +76,7 @@ HTTP = object()
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-class HttpCall(Call):
+class HttpCall(Call[MachineT]):
     __slots__ = ("_connection", "_headers", "_method")
 
     def __init__(
@@ -118,8 +119,8 @@ class HttpCall(Call):
         return self._headers.get(hdrs.ACCEPT, "")
 
     def replicate_at(
-        self, node: Replica, command: Command, asked: Command | None = None, *, step: int = 0
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        self, node: Replica, command: Command[ResultT], asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, ResultT]:
         self.context.sharing.on_command(HTTP)
         return super().replicate_at(node, command, asked, step=step)
 

@@ -38,7 +38,8 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.parts import Parts
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, ResultT
+from mufakat_server.services.base.replicated.machine import MachineT
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 
@@ -99,7 +100,7 @@ class CreditBody(CancelBody, forbid_unknown_fields=True):
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
 
 
-class StreamCall(Call):
+class StreamCall(Call[MachineT]):
     """The `Call` for a stream request. It skips the same-origin check, which the WebSocket handshake has done."""
 
     __slots__ = ("_asked", "_stream", "credit", "is_over")
@@ -135,11 +136,11 @@ class StreamCall(Call):
         return "application/json"
 
     def replicate_at(
-        self, node: Replica, command: Command, asked: Command | None = None, *, step: int = 0
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        self, node: Replica, command: Command[ResultT], asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, ResultT]:
         return self._with_flow_control(node, partial(super().replicate_at, node, command, asked, step=step))
 
-    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+    def replicate_without_key(self, command: Command[ResultT]) -> Coroutine[Any, Any, ResultT]:
         return self._with_flow_control(self.node(), partial(super().replicate_without_key, command))
 
     def is_disconnected(self) -> bool:
@@ -162,9 +163,7 @@ class StreamCall(Call):
     def on_disconnect(self, do: Callable[[], None]) -> None:
         self._stream.on_disconnect(do)
 
-    async def _with_flow_control(
-        self, node: Replica, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]
-    ) -> dict[str, Any]:
+    async def _with_flow_control(self, node: Replica, propose: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Runs `propose` once flow control allows this stream to propose another command."""
         quota = self._stream.quota_of(self.group)
         if not quota.try_take_slot():
