@@ -2,6 +2,9 @@
 
 While the budget is used up, connections that need more memory wait in order of arrival. One connection may still
 continue. Otherwise incomplete commands could fill the budget, and wait for each other for ever.
+
+`common.byte_budget` cannot do this job. Its callers take a known size in advance, and never wait while they hold
+bytes. A Redis command does not announce its total size, so a connection grows step by step and reports afterwards.
 """
 
 from collections.abc import Callable
