@@ -359,7 +359,10 @@ class HttpConnection(RequestHandler):
         self._count_refused("too_slow")
         log.warning("a client is too slow", address=self.address)
         if isinstance(subject, web.BaseRequest):
-            detail = f"The body arrived too slowly (under {limits.bytes_per_second_min} bytes/s). Not executed."
+            detail = (
+                f"The body arrived too slowly (under {limits.bytes_per_second_min} bytes/s), so the request was not "
+                "executed. Retry on a faster connection."
+            )
             self._fail_body(subject, ApiError(408, "too_slow", detail, headers=_CLOSE))
         else:
             self.abort()

@@ -53,7 +53,10 @@ async def large_body(request: web.Request, kind: type[Struct], context: NodeCont
         async with asyncio.timeout(settings.body_timeout_ms / 1000):
             await budget.take(size)
     except TimeoutError:
-        detail = f"Other large requests use this node's {budget.bytes_max} bytes for them; try again. Not executed."
+        detail = (
+            f"This node's memory for large requests ({budget.bytes_max} bytes) is in use by other requests; "
+            "try again. The request was not executed."
+        )
         raise refused("overloaded", detail) from None
     try:
         if not await _read_into(buffer, request, size):

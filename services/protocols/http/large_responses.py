@@ -37,7 +37,7 @@ class LargeResponse:
         self._size = sum(map(len, self._parts))
         budget = context.large_responses
         if not budget.try_take(self._size):
-            detail = f"Unsent large responses use this node's {budget.bytes_max} bytes for them; try again."
+            detail = f"This node's memory for unsent large responses ({budget.bytes_max} bytes) is full; try again."
             raise refused("overloaded", detail)
 
     def __len__(self) -> int:

@@ -92,7 +92,8 @@ class RequestRelay:
             # That node's response explains the problem.
             return unready
         tried = f"at {', '.join(addresses)}" if addresses else "because MUFAKAT_SITE does not list the group"
-        raise refused("unreachable", f"This node reaches no node of `{group}` {tried}.")
+        remedy = "check that the nodes are running" if addresses else "add it there, or connect to the group directly"
+        raise refused("unreachable", f"This node cannot reach a node of `{group}` {tried}; {remedy}.")
 
     async def _status(self, session: aiohttp.ClientSession, origin: str) -> int | None:
         """Returns the status of the node's `/readyz`, or None if the node does not respond."""

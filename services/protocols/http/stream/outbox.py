@@ -75,7 +75,8 @@ class Outbox:
         """Queues a large response, and closes it later. Raises `ApiError` (429) if too many are unsent."""
         if sum(map(len, self._large)) >= LARGE_BYTES_MAX:
             frame.close()
-            raise refused("overloaded", f"This stream has {LARGE_BYTES_MAX} bytes of unsent responses; try again.")
+            detail = f"This stream has {LARGE_BYTES_MAX} bytes of unsent responses; read them, then try again."
+            raise refused("overloaded", detail)
         self._large.append(frame)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")

@@ -99,10 +99,10 @@ class Relays:
                     raise refused(_REFUSALS[error.status]) from error
                 failure = error
                 if isinstance(error, aiohttp.WSServerHandshakeError) and error.status == 404 and hop.is_relay:
-                    detail = f"The node `{hop.node_id}` does not know the node `{hop.target_id[:60]}`."
+                    detail = f"The node `{hop.node_id}` does not know the node `{hop.target_id[:60]}`; check the id."
                     raise refused("no_such_route", detail) from error
         if isinstance(failure, aiohttp.ClientConnectorCertificateError):
-            detail = f"The certificate of the node `{hop.node_id}` is not trusted here: see MUFAKAT_TLS_CA."
+            detail = f"This node does not trust the certificate of `{hop.node_id}`; add its CA to MUFAKAT_TLS_CA."
             raise refused("unreachable", detail) from failure
         detail = f"The node `{hop.node_id}` cannot be reached from here; use another node."
         raise refused("unreachable", detail) from failure

@@ -358,7 +358,8 @@ class Stream:
                 self._handle_control(asked)
                 return
             if len(self._tasks) >= REQUESTS_MAX:
-                raise refused("overloaded", f"This stream has {REQUESTS_MAX} requests in progress. Not executed.")
+                detail = f"This stream already has {REQUESTS_MAX} requests in progress; wait for some responses."
+                raise refused("overloaded", f"{detail} The request was not executed.")
             operation = self._find(asked.operation, self)
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))

@@ -117,7 +117,8 @@ async def test_unreachable_group_is_reported_with_its_addresses(dead):
         response = await near.client.post("/relay/lock/echo", json={})
 
         assert response.status == 503
-        assert (await response.json())["detail"] == f"This node reaches no node of `lock` at {dead}."
+        detail = f"This node cannot reach a node of `lock` at {dead}; check that the nodes are running."
+        assert (await response.json())["detail"] == detail
 
 
 async def test_node_that_is_not_ready_gives_its_own_error():
