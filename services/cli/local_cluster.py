@@ -1,12 +1,12 @@
 """Finds the local cluster for the client commands of the CLI (`mufakat_cli.connection`)."""
 
 from mufakat_cli.connection import ConnectionInfo
+from mufakat_cli.reports import NodeReport
 from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import NoCluster
 from mufakat_server.services.tools.launcher.home import DOWN
 from mufakat_server.services.tools.launcher.inspection.calls import Calls
-from mufakat_server.services.tools.launcher.probe import NodeReport
 
 
 def find_here() -> ConnectionInfo | None:

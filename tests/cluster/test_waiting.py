@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
+from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.server.reading_progress import READING, log_reading
@@ -17,7 +18,6 @@ from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.inspection import waiting
 from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
-from mufakat_server.services.tools.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.tools.launcher.topology import Node
 
 NODE = Node("node1", ("cache",), 8001)

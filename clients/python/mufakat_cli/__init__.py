@@ -4,6 +4,7 @@
     lock/, queue/, cache, ... the commands: their arguments and their output
     connection                finds the cluster and sends requests to it
     site                      queries every node and combines the responses
+    reports                   interprets a node's `/status`; the server's launcher uses it, too
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
     guard/                    a helper process that stops the program of `lock run` when the lock ends
     live                      views that refresh, and `--watch`

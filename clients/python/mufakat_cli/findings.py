@@ -13,8 +13,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .output import in_bytes, seconds
-from .site import Member, NodeResponses, NoResponse, leader_of, members_of
-from .too_new import describe_too_new, too_new_groups
+from .reports import NodeReport, describe_too_old
+from .site import Member, NodeResponses, NoResponse, leader_of, members_of, reports_of
 from .version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
@@ -60,6 +60,8 @@ _RECOVER = (
     "with a backup."
 )
 
+Reports = Mapping[str, NodeReport]
+
 
 @dataclass(frozen=True, slots=True)
 class Finding:
@@ -95,23 +97,17 @@ def findings_of(
         limits: the responses to `admin.limits`, if the token allows that operation.
         schedules: the rows of `queue.schedules`.
     """
-    members = members_of(status)
-    responses = {node: response for node, response in status.items() if isinstance(response, dict)}
-    too_new = {
-        node: found
-        for node, response in responses.items()
-        if (found := too_new_groups(response.get("too_new", {}), response["not_ready"]))
-    }
-    too_new_anywhere = {group for found in too_new.values() for group in found}
+    members, responses = members_of(status), reports_of(status)
+    too_new = dict.fromkeys(group for report in responses.values() for group in report.needed_releases)
     return [
         *chain(
             _groups_down(members, groups),
             _too_old(too_new, members, responses),
             # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
-            _leaders([member for member in members if member.group not in too_new_anywhere]),
+            _leaders([member for member in members if member.group not in too_new]),
             _nodes_down(status, members, responses, groups),
             _disconnected_from_leader(responses),
-            _not_ready(members, too_new),
+            _not_ready(members, responses),
             _overloads(responses),
             _redis_ports(responses),
             _disks(responses),
@@ -136,17 +132,12 @@ def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[F
             yield Finding(f"`{group}` rejects all requests: none of its nodes responds.", "Start them again.")
 
 
-def _too_old(
-    too_new: Mapping[str, Mapping[str, str]], members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]]
-) -> Iterator[Finding]:
-    if not too_new:
-        return
-    groups = dict.fromkeys(group for found in too_new.values() for group in found)
-    serving = {member.node for member in members if member.group in groups and member.known} - too_new.keys()
-    what, advice = describe_too_new(too_new, (responses[node]["version"] for node in serving))
-    if down := [f"`{group}`" for group in groups if leader_of(members, group) is None]:
-        what += f" All requests to {', '.join(down)} are rejected."
-    yield Finding(what, advice)
+def _too_old(groups: Iterable[str], members: Sequence[Member], responses: Reports) -> Iterator[Finding]:
+    if described := describe_too_old(responses, responses.keys()):
+        what, advice = described
+        if down := [f"`{group}`" for group in groups if leader_of(members, group) is None]:
+            what += f" All requests to {', '.join(down)} are rejected."
+        yield Finding(what, advice)
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
@@ -161,9 +152,9 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
         away = [member.node for member in voters if member.state == "away"]
         # A node has lost its data if the data is damaged, or if its log is empty while other logs are not. In a new
         # group, all logs are empty.
-        has_begun = any(member.known and member.known["last_index"] for member in voters)
+        has_begun = any(member.known and member.known.last_index for member in voters)
         here = [member for member in voters if member.state != "away"]
-        lost = [member.node for member in here if not member.known or (has_begun and not member.known["last_index"])]
+        lost = [member.node for member in here if not member.known or (has_begun and not member.known.last_index)]
         if voters and 2 * (len(here) - len(lost)) <= len(voters):
             count = len(voters)
             why = f"{len(here)} of {count} nodes are running, but a majority is required"
@@ -177,9 +168,8 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
 
 
 def _nodes_down(
-    status: NodeResponses, members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]],
-    groups: Collection[str],
-) -> Iterator[Finding]:  # fmt: skip
+    status: NodeResponses, members: Sequence[Member], responses: Reports, groups: Collection[str]
+) -> Iterator[Finding]:
     # `status` may include a removed node, because the settings of other nodes still name it. So report only members.
     # But if some group has no leader, the member lists may be incomplete. Then report every node that is down.
     is_complete = all(leader_of(members, group) for group in groups)
@@ -196,32 +186,32 @@ def _nodes_down(
             yield Finding(f"{node} {response.why}.", advice)
 
 
-def _disconnected_from_leader(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _disconnected_from_leader(responses: Reports) -> Iterator[Finding]:
     """Finds members that respond to us but not to their leader, for example due to a wrong secret or a firewall."""
     leaders: dict[str, dict[str, str]] = {}
     for leader, response in responses.items():
-        for group, known in response["groups"].items():
-            known_members = {*known["voters"], *known["learners"]} if known["role_name"] == "leader" else set()
-            for node in known_members & responses.keys() - {leader, *known["connected"]}:
+        for group, known in response.groups.items():
+            known_members = {*known.voters, *known.learners} if known.role == "leader" else set()
+            for node in known_members & responses.keys() - {leader, *known.connected}:
                 # Skip a node whose data for this group is damaged or too new. Such a node does not try to connect.
-                if group not in (*responses[node]["refused"], *responses[node].get("too_new", ())):
+                if group not in (*responses[node].refused, *responses[node].too_new):
                     leaders.setdefault(node, {})[group] = leader
     for node, by_group in sorted(leaders.items()):
         what = f"{node} is not connected to the leader of {', '.join(f'`{group}`' for group in by_group)}."
         yield Finding(what, f"See `mufakat logs {min(by_group.values())}`. {_address_advice(node, responses)}")
 
 
-def _address_advice(node: str, responses: Mapping[str, Mapping[str, Any]]) -> str:
+def _address_advice(node: str, responses: Reports) -> str:
     """Returns the advice for a member that was added with a wrong address."""
-    address = next((found for response in responses.values() if (found := response["members"].get(node))), "this")
+    address = next((found for response in responses.values() if (found := response.addresses.get(node))), "this")
     again = f"`mufakat member remove {node}`, then `mufakat member add {node} HOST:PORT`"
     return f"If {address} is not its address: {again}."
 
 
-def _not_ready(members: Sequence[Member], too_new: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
+def _not_ready(members: Sequence[Member], responses: Reports) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
     for member in members:
-        if member.group in too_new.get(member.node, ()):
+        if member.node in responses and member.group in responses[member.node].needed_releases:
             continue
         # `_leaders` already reports a group without a leader, but not a wrong node id as its cause.
         if (member.state == "unready" and leader_of(members, member.group)) or "MUFAKAT_NODE_ID" in member.why:
@@ -231,35 +221,35 @@ def _not_ready(members: Sequence[Member], too_new: Mapping[str, Mapping[str, str
         yield Finding(f"{node} is not ready for {', '.join(named)}: {why}.", advice.format(node=node))
 
 
-def _overloaded(responses: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """Returns the nodes that report an overload. Older releases report none."""
-    return [node for node, response in responses.items() if response.get("overload")]
+def _overloaded(responses: Reports) -> dict[str, dict[str, Any]]:
+    """Returns the overload of each node that reports one."""
+    return {node: response.overload for node, response in responses.items() if response.overload}
 
 
-def _overloads(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _overloads(responses: Reports) -> Iterator[Finding]:
     """Yields one finding per cause with the evidence of its slowest node, because nodes often share a host."""
     by_cause: dict[str, list[str]] = {}
-    for node in sorted(_overloaded(responses), key=lambda node: -responses[node]["pauses"]["total_ms"]):
-        by_cause.setdefault(responses[node]["overload"]["cause"], []).append(node)
+    overloads = _overloaded(responses)
+    for node in sorted(overloads, key=lambda node: -responses[node].pauses["total_ms"]):
+        by_cause.setdefault(overloads[node]["cause"], []).append(node)
     for slowest, *others in by_cause.values():
-        overload = responses[slowest]["overload"]
+        overload = overloads[slowest]
         also = f" Also affected: {', '.join(sorted(others))}." if others else ""
         yield Finding(f"{slowest}: {overload['problem']}. {overload['evidence']}{also}", overload["advice"])
 
 
-def _redis_ports(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _redis_ports(responses: Reports) -> Iterator[Finding]:
     for response in responses.values():
-        # Older releases do not report this field.
-        if problem := response.get("redis_problem"):
+        if problem := response.redis_problem:
             yield Finding(f"{problem[0].upper()}{problem[1:]}.")
 
 
-def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _disks(responses: Reports) -> Iterator[Finding]:
     for node, response in responses.items():
-        disk = response["disk"]
-        if disk and disk["free_bytes"] < min(DISK_FREE_FRACTION * disk["total_bytes"], DISK_FREE_BYTES):
-            what = f"The disk of {node} is nearly full: {in_bytes(disk['free_bytes'])} are left."
-            yield Finding(what, f"Free space for {response['data_dir']}. A node with a full disk rejects writes.")
+        disk = response.disk
+        if disk and disk.free_bytes < min(DISK_FREE_FRACTION * disk.total_bytes, DISK_FREE_BYTES):
+            what = f"The disk of {node} is nearly full: {in_bytes(disk.free_bytes)} are left."
+            yield Finding(what, f"Free space for {response.data_dir}. A node with a full disk rejects writes.")
 
 
 def _limits(responses: NodeResponses) -> Iterator[Finding]:
@@ -294,13 +284,12 @@ def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
                 yield Finding(what, advice, (name,))
 
 
-def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _certificates(responses: Reports) -> Iterator[Finding]:
     """Yields one finding for all nodes, because their certificates are usually made and renewed together."""
     ending = [
         (left_s, node, served)
         for node, response in responses.items()
-        # Older releases do not report certificates.
-        for served, left_s in response.get("certificates", {}).items()
+        for served, left_s in response.certificates.items()
         if left_s < CERTIFICATE_SECONDS
     ]
     if not ending:
@@ -330,9 +319,9 @@ def _single_voter(members: Sequence[Member]) -> Iterator[Finding]:
         yield Finding(what, "`mufakat member add` adds nodes. Three nodes survive the loss of one.")
 
 
-def _authentication(responses: Mapping[str, Mapping[str, Any]], addresses: Sequence[str]) -> Iterator[Finding]:
+def _authentication(responses: Reports, addresses: Sequence[str]) -> Iterator[Finding]:
     open_to_others = [each for each in addresses if not _is_this_machine(each)]
-    if open_to_others and any(not response["authentication"] for response in responses.values()):
+    if open_to_others and any(not response.authentication for response in responses.values()):
         what = f"Anyone who can reach {open_to_others[0]} has full access: authentication is off."
         yield Finding(what, "Set MUFAKAT_AUTH_TOKENS on all nodes.")
 
@@ -342,12 +331,12 @@ def _is_this_machine(address: str) -> bool:
     return host in ("localhost", "::1") or host.startswith("127.")
 
 
-def _versions(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    if what := differing({node: response["version"] for node, response in responses.items()}):
+def _versions(responses: Reports) -> Iterator[Finding]:
+    if what := differing({node: response.version for node, response in responses.items()}):
         yield Finding(what, "Upgrade all nodes to the newest release.")
 
 
-def _elections(elections: NodeResponses, responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _elections(elections: NodeResponses, responses: Reports) -> Iterator[Finding]:
     counts: dict[str, set[int]] = {}
     for response in [each for each in elections.values() if isinstance(each, dict)]:
         since = response["now"] - ELECTIONS_SECONDS
@@ -358,7 +347,7 @@ def _elections(elections: NodeResponses, responses: Mapping[str, Mapping[str, An
         if len(terms) >= ELECTIONS_MANY:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
             why = "A node or the network is overloaded, or nodes are crashing."
-            if slow := [node for node in _overloaded(responses) if group in responses[node]["groups"]]:
+            if slow := [node for node in _overloaded(responses) if group in responses[node].groups]:
                 why = f"The pauses of {', '.join(slow)} are a likely cause."
             yield Finding(what, f"{why} See `mufakat watch`.")
 

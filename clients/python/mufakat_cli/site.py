@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any
 
 from aiohttp import WSServerHandshakeError
+from msgspec import convert
 
 from mufakat._arguments import ssl_context_for
 from mufakat._connection.link import NodeLost, Unreachable
@@ -24,6 +25,7 @@ from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_webso
 from .clock import ClockOffset
 from .connection import ConnectionInfo
 from .errors import TOKEN_WANTED, CommandFailed, NoCluster
+from .reports import GroupReport, NodeReport, latest_reports
 
 #: A node that does not respond within this time is shown as `away`.
 RESPONSE_SECONDS = 2.0
@@ -206,26 +208,29 @@ class Member:
     state: str
     membership: str
     why: str
-    known: Mapping[str, Any] | None
+    known: GroupReport | None
 
 
-def members_of(responses: NodeResponses) -> list[Member]:
+def reports_of(status: NodeResponses) -> dict[str, NodeReport]:
+    """Converts the responses to `node.status`. Omits the nodes that did not respond."""
+    return {node: convert(each, NodeReport) for node, each in status.items() if isinstance(each, dict)}
+
+
+def members_of(status: NodeResponses) -> list[Member]:
     """Returns an entry for each node in each of its groups, ordered by group and then by node."""
-    views = _views(responses)
-    answers = [response for response in responses.values() if isinstance(response, dict)]
-    groups = dict.fromkeys(group for response in answers for group in _hosted(response))
+    reports = reports_of(status)
+    views = latest_reports(reports.values())
     members = []
-    for group in groups:
-        view = views.get(group, {"voters": (), "learners": ()})
-        for node, response in responses.items():
-            membership = "voter" if node in view["voters"] else "learner" if node in view["learners"] else "none"
+    for group in dict.fromkeys(group for report in reports.values() for group in _hosted(report)):
+        for node, response in status.items():
+            membership = views[group].membership_of(node) if group in views else "none"
             if isinstance(response, NoResponse):
                 if membership != "none":
                     members.append(Member(node, group, "away", membership, response.why, None))
-            elif group in _hosted(response):
-                why = response["not_ready"].get(group, "")
-                state = "removed" if membership == "none" and view["voters"] else "unready" if why else "running"
-                members.append(Member(node, group, state, membership, why, response["groups"].get(group)))
+            elif group in _hosted(report := reports[node]):
+                why = report.not_ready.get(group, "")
+                state = "removed" if membership == "none" and group in views else "unready" if why else "running"
+                members.append(Member(node, group, state, membership, why, report.groups.get(group)))
     return members
 
 
@@ -233,29 +238,15 @@ def _members_in(response: Mapping[str, Any] | NoResponse) -> Iterable[str]:
     return () if isinstance(response, NoResponse) else response.get("members", ())
 
 
-def _hosted(response: Mapping[str, Any]) -> tuple[str, ...]:
+def _hosted(report: NodeReport) -> tuple[str, ...]:
     """Returns all groups of a node, including those whose data is damaged (`refused`) or too new for its release."""
-    return (*response["groups"], *response["refused"], *response.get("too_new", ()))
+    return (*report.groups, *report.refused, *report.too_new)
 
 
 def leader_of(members: Sequence[Member], group: str) -> str | None:
     """Returns the leader of the group's latest term, or None if there is no leader or it does not respond."""
     known = [member.known for member in members if member.group == group and member.known is not None]
-    latest = max((each["term"] for each in known), default=0)
-    leaders = {each["leader"] for each in known if each["term"] == latest and each["leader"]}
+    latest = max((each.term for each in known), default=0)
+    leaders = {each.leader for each in known if each.term == latest and each.leader}
     running = {member.node for member in members if member.group == group and member.state != "away"}
     return next(iter(sorted(leaders & running)), None)
-
-
-def _views(responses: NodeResponses) -> dict[str, Mapping[str, Any]]:
-    """Returns each group's status from its most up-to-date node: a leader, or else the highest term and commit."""
-    best: dict[str, Mapping[str, Any]] = {}
-    for response in responses.values():
-        for group, known in response["groups"].items() if isinstance(response, dict) else ():
-            if known["voters"] and (group not in best or _rank(known) > _rank(best[group])):
-                best[group] = known
-    return best
-
-
-def _rank(known: Mapping[str, Any]) -> tuple[bool, int, int]:
-    return known["role_name"] == "leader", known["term"], known["commit_index"]

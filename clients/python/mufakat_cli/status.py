@@ -13,8 +13,9 @@ import click
 from .advice import advice
 from .connection import Cluster, with_cluster_and_json
 from .live import repeat, watch_option
-from .output import NONE, in_bytes, print_table, visible
-from .site import Member, NodeResponses, Site, members_of
+from .output import print_table, visible
+from .reports import NodeReport, status_cells, status_of_node
+from .site import Member, NodeResponses, Site, members_of, reports_of
 from .version import differing
 
 HEADINGS = ("NODE", "GROUP", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
@@ -46,15 +47,16 @@ async def _fetch_status(cluster: Cluster) -> NodeResponses:
 
 
 def _print(responses: NodeResponses) -> None:
-    members = members_of(responses)
-    print_table(HEADINGS, [_row(member) for member in members])
+    members, reports = members_of(responses), reports_of(responses)
+    rows = [(each.node, each.group, each.state, *status_cells(each.membership, each.known)) for each in members]
+    print_table(HEADINGS, rows)
     reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
     for reason in dict.fromkeys(reasons):
         click.echo(visible(advice(reason)))
-    for response in responses.values():
-        if isinstance(response, dict) and (problem := response.get("redis_problem")):
-            click.echo(visible(advice(f"Warning: {problem}.")))
-    if versions := differing({node: each["version"] for node, each in responses.items() if isinstance(each, dict)}):
+    for report in reports.values():
+        if report.redis_problem:
+            click.echo(visible(advice(f"Warning: {report.redis_problem}.")))
+    if versions := differing({node: report.version for node, report in reports.items()}):
         click.echo(visible(versions))
 
 
@@ -63,52 +65,27 @@ def _label(member: Member) -> str:
     return member.node if member.state == "away" else f"{member.node}, {member.group}"
 
 
-def _row(member: Member) -> tuple[object, ...]:
-    known = member.known
-    if known is None:
-        return (member.node, member.group, member.state, NONE, member.membership, NONE, NONE, NONE, NONE)
-    leader = known["leader"] or "none"
-    figures = (known["term"], leader, known["lag"], in_bytes(known["log_bytes"]))
-    return (member.node, member.group, member.state, known["role_name"], member.membership, *figures)
-
-
 def document(responses: NodeResponses) -> dict[str, Any]:
     """Returns the JSON document of `mufakat status`. Fields that the API does not report, like `mode`, are null."""
-    members = members_of(responses)
-    answers = [response for response in responses.values() if isinstance(response, dict)]
+    members, reports = members_of(responses), reports_of(responses)
     return {
         "mode": None,
         "topology": None,
-        "nodes": [_node(node, responses, [each for each in members if each.node == node]) for node in responses],
-        "cluster": next((response["cluster"] for response in answers if response["cluster"]), None),
+        "nodes": [_node(id, reports.get(id), [each for each in members if each.node == id]) for id in responses],
+        "cluster": next((report.cluster for report in reports.values() if report.cluster), None),
         "port_offset": None,
-        "authentication": any(response["authentication"] for response in answers),
+        "authentication": any(report.authentication for report in reports.values()),
     }
 
 
-def _node(node: str, responses: NodeResponses, members: list[Member]) -> dict[str, Any]:
-    response = responses[node]
-    known = response if isinstance(response, dict) else None
+def _node(node: str, report: NodeReport | None, members: list[Member]) -> dict[str, Any]:
     states = {member.state for member in members}
-    first = members[0].known if members else None
-    return {
-        "id": node,
-        "groups": [member.group for member in members],
-        "address": (known["members"].get(node) if known else None),
-        "pid": known["pid"] if known else None,
-        "state": "away" if known is None else "unready" if "unready" in states else (states or {"running"}).pop(),
-        "role": first["role_name"] if first else None,
-        "term": first["term"] if first else None,
-        "leader": first["leader"] if first else None,
-        "version": known["version"] if known else None,
-        "disk_free_bytes": known["disk"]["free_bytes"] if known and known["disk"] else None,
-        "reasons": {member.group: member.why for member in members if member.why},
-        "exit": None,
-        "status": {member.group: _group(member) for member in members},
-    }
-
-
-def _group(member: Member) -> dict[str, Any]:
-    known = member.known or {}
-    names = ("term", "leader", "lag", "log_bytes", "version", "known")
-    return {"member": member.membership, "role": known.get("role_name"), **{name: known.get(name) for name in names}}
+    return status_of_node(
+        node,
+        report,
+        {member.group: member.membership for member in members},
+        address=report.addresses.get(node) if report else None,
+        pid=report.pid if report else None,
+        state="away" if report is None else "unready" if "unready" in states else (states or {"running"}).pop(),
+        reasons={member.group: member.why for member in members if member.why},
+    )

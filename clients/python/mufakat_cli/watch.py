@@ -78,11 +78,10 @@ class WatchView:
         members = members_of(sample.status)
         rows = []
         for member in members:
-            known = member.known or {}
-            role = str(known.get("role_name", NONE)) if member.state in ("running", "unready") else member.state
+            known = member.known
+            role = (known.role if known else NONE) if member.state in ("running", "unready") else member.state
             style = STYLES.get(member.state, STYLES.get(role, ""))
-            log = in_bytes(known["log_bytes"]) if known else NONE
-            figures = (known.get("term", NONE), known.get("applied_index", NONE), known.get("lag", NONE), log)
+            figures = (known.term, known.applied_index, known.lag, in_bytes(known.log_bytes)) if known else [NONE] * 4
             rows.append((member.group, member.node, Text(role, style), *figures, visible(member.why)))
         parts: list[RenderableType] = [table(("GROUP", "NODE", "ROLE", "TERM", "APPLIED", "LAG", "LOG", ""), rows)]
         if sample.elections:

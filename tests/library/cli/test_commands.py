@@ -543,10 +543,10 @@ def test_unreachable_member_is_listed_in_the_status():
         return {"role_name": role, "term": term, "leader": leader, "commit_index": 1, **members}
 
     told: dict[str, dict[str, Any] | NoResponse] = {
-        "a": {"groups": {"lock": group("follower", 2, "b")}, "refused": {}, "not_ready": {"lock": "5 behind"}},
-        "b": {"groups": {"lock": group("leader", 2, "b")}, "refused": {"cache": "damaged"}, "not_ready": {}},
+        "a": {"id": "a", "groups": {"lock": group("follower", 2, "b")}, "not_ready": {"lock": "5 behind"}},
+        "b": {"id": "b", "groups": {"lock": group("leader", 2, "b")}, "refused": {"cache": "damaged"}},
         "c": NoResponse("does not respond"),
-        "d": {"groups": {"lock": group("follower", 1, "c")}, "refused": {}, "not_ready": {}},
+        "d": {"id": "d", "groups": {"lock": group("follower", 1, "c")}},
     }
 
     found = members_of(told)

@@ -31,7 +31,8 @@ def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: An
     group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
     fields = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
     disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}
-    return {**fields, "authentication": False, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
+    fields |= {"id": "a", "authentication": False}
+    return {**fields, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
 
 
 def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
@@ -30,7 +31,6 @@ from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.commands.status import version_remarks
 from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
-from mufakat_server.services.tools.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.tools.launcher.topology import Node as TopologyNode
 from mufakat_server.services.tools.offline.disks import loaded_machine
 from tests.helpers import serving

@@ -4,6 +4,8 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
+from mufakat_cli.reports import GroupReport
+
 from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
 from ..home import DOWN, UP, Cluster, Home
@@ -12,7 +14,6 @@ from ..inspection.cluster_view import ClusterView, cluster_view_of
 from ..inspection.quorum import confirm_outage
 from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 from ..printing import echo
-from ..probe import GroupReport
 from ..topology import Node
 from .up_and_down import LauncherContext
 

@@ -6,7 +6,8 @@ from dataclasses import asdict
 from typing import Any
 
 from mufakat_cli.advice import command_line
-from mufakat_cli.output import in_bytes
+from mufakat_cli.output import NONE, in_bytes
+from mufakat_cli.reports import status_cells, status_of_node
 from mufakat_cli.version import differing
 from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.base.version import VERSION
@@ -16,10 +17,6 @@ from ..backends.backend import Backend
 from ..inspection.cluster_view import ClusterMember, ClusterView
 from ..logs.exits import Exit
 from ..printing import table
-from ..probe import GroupReport
-
-#: Shown in a cell for an unknown value.
-UNKNOWN = "-"
 
 HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
 
@@ -46,11 +43,6 @@ def state_of(member: ClusterMember, group: str = "") -> str:
 
 
 def status_json(backend: Backend | None, view: ClusterView | None) -> str:
-    """Returns the cluster status as JSON.
-
-    A node's `role`, `term` and `leader` refer to its first group, and are null if the node does not respond. The
-    node's `status` object has these fields for every group.
-    """
     record = backend.cluster.record if backend else None
     content = {
         "mode": record.mode if record else None,
@@ -64,40 +56,20 @@ def status_json(backend: Backend | None, view: ClusterView | None) -> str:
 
 
 def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
-    report, groups = member.report, member.node.groups
-    return {
-        "id": member.node.id,
-        "groups": list(groups),
-        "address": _address(backend, member),
-        "pid": _pid(member),
-        "state": state_of(member),
-        **_group_fields(member, groups[0] if groups else "", "role", "term", "leader"),
-        "version": report.version if report else None,
-        "disk_free_bytes": report.disk.free_bytes if report and report.disk else None,
-        "reasons": member.reasons() if member.process.is_running or report else {},
-        "exit": asdict(ended) if (ended := _exit(backend, member)) else None,
-        "status": {
-            group: {
-                "member": member.memberships.get(group) or None,
-                **_group_fields(member, group, "role", "term", "leader", "lag", "log_bytes", "version", "known"),
-            }
-            for group in groups
-        },
-    }
+    return status_of_node(
+        member.node.id,
+        member.report,
+        {group: member.memberships.get(group, "") for group in member.node.groups},
+        address=_address(backend, member),
+        pid=_pid(member),
+        state=state_of(member),
+        reasons=member.reasons() if member.process.is_running or member.report else {},
+        exit=asdict(ended) if (ended := _exit(backend, member)) else None,
+    )
 
 
 def _exit(backend: Backend, member: ClusterMember) -> Exit | None:
     return backend.exit_of(member.node) if member.process.state in ("stopped", "dead") else None
-
-
-def _of_group(member: ClusterMember, group: str) -> GroupReport | None:
-    return member.report.groups.get(group) if member.report else None
-
-
-def _group_fields(member: ClusterMember, group: str, *names: str) -> dict[str, Any]:
-    """Returns the named fields of the node's report for a group. The values are None if there is no report."""
-    report = _of_group(member, group)
-    return {name: getattr(report, name, None) for name in names}
 
 
 def status_text(backend: Backend, view: ClusterView) -> str:
@@ -176,7 +148,7 @@ def version_remarks(view: ClusterView) -> list[str]:
     remarks = []
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         members = view.members(group)
-        reports = {member.node.id: _of_group(member, group) for member in members}
+        reports = {member.node.id: member.report_of(group) for member in members}
         newest = max((report.known for report in reports.values() if report), default=0)
         version = max((report.version for report in reports.values() if report), default=0)
         behind = [node_id for node_id, report in reports.items() if report is None or report.known < newest]
@@ -208,25 +180,14 @@ def _pid(member: ClusterMember) -> int | None:
 
 def _address(backend: Backend, member: ClusterMember) -> str:
     node = member.node
-    return join_address(node.host or backend.host, node.client_port) if node.client_port else UNKNOWN
+    return join_address(node.host or backend.host, node.client_port) if node.client_port else NONE
 
 
 def _row(backend: Backend, member: ClusterMember, group: str) -> tuple[str, ...]:
-    role, *numbers = [UNKNOWN] * 5
-    if report := _of_group(member, group):
-        numbers = [str(report.term), report.leader or "none", str(report.lag), in_bytes(report.log_bytes)]
-        role = report.role
-    membership = member.memberships.get(group, "")
-    return (
-        member.node.id,
-        group,
-        _address(backend, member),
-        str(_pid(member) or UNKNOWN),
-        state_of(member, group),
-        role,
-        {"none": "no", "": UNKNOWN}.get(membership, membership),
-        *numbers,
-    )
+    membership = member.memberships.get(group) or NONE
+    cells = status_cells("no" if membership == "none" else membership, member.report_of(group))
+    process = (_address(backend, member), str(_pid(member) or NONE), state_of(member, group))
+    return member.node.id, group, *process, *map(str, cells)
 
 
 def next_steps(backend: Backend) -> str:

@@ -8,12 +8,13 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from mufakat_cli.reports import NodeReport
 from mufakat_server.common.settings.parsers import join_address
 
 from ..access import NO_RESPONSE, UNTRUSTED, Access, access, call
 from ..backends.backend import Backend
 from ..errors import ClusterError, Conflict
-from ..probe import PROBE_TIMEOUT_SECONDS, NodeReport, ask_health, ask_status, of_cluster
+from ..probe import PROBE_TIMEOUT_SECONDS, ask_health, ask_status, of_cluster
 from ..topology import Node
 
 #: If a node responds with one of these statuses, the request is retried on the next node.

@@ -9,13 +9,13 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from mufakat_cli.too_new import describe_too_new
+from mufakat_cli.reports import GroupReport, NodeReport, describe_too_old, latest_reports
 from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.services.server.process_file import probe_any_release
 
 from ..access import LOOPBACK_HOSTS
 from ..backends.backend import Backend, NodeProcess
-from ..probe import PROBE_TIMEOUT_SECONDS, GroupReport, NodeReport
+from ..probe import PROBE_TIMEOUT_SECONDS
 from ..topology import Node
 from .calls import Calls
 
@@ -39,6 +39,9 @@ class ClusterMember:
     def is_removed(self) -> bool:
         """True if the node was removed from all of its groups."""
         return set(self.memberships.values()) == {"none"}
+
+    def report_of(self, group: str) -> GroupReport | None:
+        return self.report.groups.get(group) if self.report else None
 
     def reasons(self) -> dict[str, str]:
         """Returns the reasons why the node is not ready, by group. Ignores groups from which it was removed.
@@ -68,16 +71,13 @@ class ClusterView:
 
     def leaders(self, group: str) -> dict[str, GroupReport]:
         """Returns the members that claim to lead `group`, by id. Around an election there can be zero or two."""
-        reports = {member.node.id: member.report.groups.get(group) for member in self.members(group) if member.report}
+        reports = {member.node.id: member.report_of(group) for member in self.members(group)}
         return {node_id: state for node_id, state in reports.items() if state and state.role == "leader"}
 
     def too_old(self, node_ids: Collection[str]) -> str:
         """Returns advice for each of `node_ids` that runs a release too old for its data, or "" if none does."""
         reports = {member.node.id: member.report for member in self.nodes if member.report}
-        nodes = {id: needed for id, each in reports.items() if id in node_ids and (needed := each.needed_releases)}
-        groups = {group for needed in nodes.values() for group in needed}
-        working = (each.version for each in reports.values() if groups & {*each.groups} and not each.needed_releases)
-        return " ".join(describe_too_new(nodes, working)) if nodes else ""
+        return " ".join(describe_too_old(reports, node_ids) or ())
 
 
 def cluster_view_of(
@@ -90,7 +90,7 @@ def cluster_view_of(
     asked = tuple(node for node in nodes if processes[node.id].is_running)
     reports: dict[str, NodeReport | str] = {node.id: "is not running" for node in nodes}
     reports.update(calls.fetch_statuses(asked))
-    views = _views(reports)
+    views = latest_reports(report for report in reports.values() if not isinstance(report, str))
     unmanaged = _unmanaged_members(views, reports, {node.id for node in backend.topology.nodes})
     reports.update(calls.fetch_statuses(unmanaged))
     unmanaged = tuple(_located(node, reports[node.id]) for node in unmanaged)
@@ -102,20 +102,6 @@ def cluster_view_of(
             for node in (*nodes, *unmanaged)
         )
     )
-
-
-def _views(reports: dict[str, NodeReport | str]) -> dict[str, GroupReport]:
-    """Selects the best report for each group: prefers a leader, then a higher term, then a higher commit index."""
-    best: dict[str, GroupReport] = {}
-    for report in reports.values():
-        for group, state in () if isinstance(report, str) else report.groups.items():
-            if state.voters and (group not in best or _rank(state) > _rank(best[group])):
-                best[group] = state
-    return best
-
-
-def _rank(state: GroupReport) -> tuple[bool, int, int]:
-    return state.role == "leader", state.term, state.commit_index
 
 
 def _unmanaged_members(
@@ -155,15 +141,5 @@ def _located(node: Node, report: NodeReport | str) -> Node:
 
 
 def _memberships(node: Node, groups: tuple[str, ...], views: dict[str, GroupReport]) -> dict[str, str]:
-    found = {}
-    for group in groups:
-        if group not in node.groups:
-            continue
-        view = views.get(group)
-        if view is None:
-            found[group] = ""
-        elif node.id in view.voters:
-            found[group] = "voter"
-        else:
-            found[group] = "learner" if node.id in view.learners else "none"
-    return found
+    hosted = (group for group in groups if group in node.groups)
+    return {group: views[group].membership_of(node.id) if group in views else "" for group in hosted}

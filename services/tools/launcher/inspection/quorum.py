@@ -39,8 +39,7 @@ def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         voters = view.voters(group)
         needed = len(voters) // 2 + 1
-        reports = {each.node.id: each.report for each in voters if each.report}
-        running = {node_id: report.groups[group] for node_id, report in reports.items() if group in report.groups}
+        running = {each.node.id: state for each in voters if (state := each.report_of(group))}
         # During an election no voter is ready. In that case, count every running voter as working.
         working = [node_id for node_id, state in running.items() if state.ready] or list(running)
         ending = [node_id for node_id in running if node_id in node_ids]

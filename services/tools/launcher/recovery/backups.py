@@ -85,7 +85,7 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
 
     def ready_members(view: ClusterView) -> list[ClusterMember]:
         members = view.members(group)
-        return [each for each in members if each.report and (state := each.report.groups.get(group)) and state.ready]
+        return [each for each in members if (state := each.report_of(group)) and state.ready]
 
     ready, view = find_during_election(ready_members, backend, group)
     if not ready:

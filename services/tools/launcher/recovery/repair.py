@@ -69,7 +69,7 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
 
     def ready_voters(view: ClusterView) -> list[ClusterMember]:
         others = [member for member in view.voters(group) if member.node.id != damaged.id]
-        return [each for each in others if each.report and (state := each.report.groups.get(group)) and state.ready]
+        return [each for each in others if (state := each.report_of(group)) and state.ready]
 
     def majority(view: ClusterView) -> int:
         return len(view.voters(group)) // 2 + 1

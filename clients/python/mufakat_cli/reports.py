@@ -1,0 +1,173 @@
+"""Interprets the `/status` of nodes of any release, for the client commands and for the server's launcher."""
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+from msgspec import Struct, field
+from msgspec.json import Decoder
+
+from .output import NONE, in_bytes
+
+#: Releases up to log version 7 have no field `too_new` in `/status`. They report data from a newer release as
+#: damaged, with a reason in `not_ready` that ends with this text.
+_EARLIER_ADVICE = "; start the version that wrote it, or a newer one"
+_EARLIER_VERSION = re.compile(r"version (\d+) of the group's log")
+
+
+class GroupReport(Struct, frozen=True):
+    """The state of one group, as one node reports it."""
+
+    #: "leader", "follower" or "candidate".
+    role: str = field(name="role_name", default="")
+    term: int = 0
+    #: The leader's id, if the node knows a leader.
+    leader: str | None = None
+    #: Number of committed entries that the node has not applied yet.
+    lag: int = 0
+    commit_index: int = 0
+    applied_index: int = 0
+    last_index: int = 0
+    snapshot_index: int = 0
+    #: Size of the Raft log on disk.
+    log_bytes: int = 0
+    ready: bool = False
+    voters: tuple[str, ...] = ()
+    learners: tuple[str, ...] = ()
+    #: The peers to which the node has a connection.
+    connected: tuple[str, ...] = ()
+    #: The log version selects the rules for applying Raft entries. `version` is the one that the group uses, and
+    #: `known` is the highest one that this node supports. Each is 0 if the node does not report it.
+    version: int = 0
+    known: int = 0
+
+    def membership_of(self, node_id: str) -> str:
+        return "voter" if node_id in self.voters else "learner" if node_id in self.learners else "none"
+
+
+class Disk(Struct, frozen=True):
+    """The file system of the node's data directory."""
+
+    free_bytes: int
+    total_bytes: int
+
+
+class NodeReport(Struct, frozen=True):
+    """The response of `/status`. Nodes of older releases may omit the fields that have a default."""
+
+    id: str
+    #: The cluster id, if the node has one.
+    cluster: str | None = None
+    pid: int | None = None
+    data_dir: str = ""
+    version: str = ""
+    authentication: bool | None = None
+    disk: Disk | None = None
+    #: host:port of the Redis listener, if it is enabled.
+    redis: str | None = None
+    #: Why the Redis listener is off although it is enabled, with advice.
+    redis_problem: str | None = None
+    token_file_problem: str | None = None
+    #: Seconds until the certificates for "clients" and "peers" expire.
+    certificates: dict[str, float] = {}
+    #: The recent pauses of the event loop, and their cause if the node is overloaded.
+    pauses: dict[str, Any] = {}
+    overload: dict[str, Any] | None = None
+    groups: dict[str, GroupReport] = {}
+    #: The reasons why the node is not ready, by group. Empty if the node is ready.
+    not_ready: dict[str, str] = {}
+    #: The groups whose data the node rejects as damaged, each with a description of the damage.
+    refused: dict[str, str] = {}
+    #: By group: the newer release that its data needs. Use the property `needed_releases`, as older nodes omit this.
+    too_new: dict[str, str] = {}
+    #: host:port of each member of the node's groups, by id, if the address is known.
+    addresses: dict[str, str | None] = field(name="members", default_factory=dict)
+
+    @property
+    def needed_releases(self) -> dict[str, str]:
+        """The release to install for each group whose data is too new for the node."""
+        found = dict(self.too_new)
+        for group, why in self.not_ready.items():
+            if why.endswith(_EARLIER_ADVICE):
+                version = _EARLIER_VERSION.search(why)
+                found[group] = (
+                    f"a release that supports log version {version[1]}"
+                    if version
+                    else "the release that wrote the data, or a newer one"
+                )
+        return found
+
+
+# Build the decoder at import, because msgspec crashes if several threads first use a type at the same time.
+Decoder(NodeReport)
+
+
+def latest_reports(reports: Iterable[NodeReport]) -> dict[str, GroupReport]:
+    """Returns the most up-to-date report of each group: prefers a leader, then a higher term, then a higher commit
+    index. Omits a group if no node knows its members."""
+    best: dict[str, GroupReport] = {}
+    for report in reports:
+        for group, state in report.groups.items():
+            if state.voters and (group not in best or _rank(state) > _rank(best[group])):
+                best[group] = state
+    return best
+
+
+def _rank(state: GroupReport) -> tuple[bool, int, int]:
+    return state.role == "leader", state.term, state.commit_index
+
+
+def describe_too_old(reports: Mapping[str, NodeReport], node_ids: Collection[str]) -> tuple[str, str] | None:
+    """Returns the problem and the advice if some of `node_ids` run a release that is too old for their data."""
+    nodes = {id: needed for id, each in reports.items() if id in node_ids and (needed := each.needed_releases)}
+    if not nodes:
+        return None
+    groups = dict.fromkeys(group for each in nodes.values() for group in each)
+    named = ", ".join(f"`{group}`" for group in groups)
+    working = {each.version for each in reports.values() if groups.keys() & each.groups and not each.needed_releases}
+    needs = "; ".join(dict.fromkeys(needed for each in nodes.values() for needed in each.values()))
+    runs, its, them = ("runs", "its", "the node") if len(nodes) == 1 else ("run", "their", "these nodes")
+    others = f" The other nodes run {releases}." if (releases := ", ".join(sorted(working - {""}))) else ""
+    return (
+        f"{', '.join(nodes)} {runs} a release that is too old for {its} data of {named}.",
+        f"The data needs no repair. Install {needs}, then restart {them}.{others}",
+    )
+
+
+def status_cells(membership: str, state: GroupReport | None) -> tuple[object, ...]:
+    """Returns the cells of `mufakat status` from ROLE to LOG."""
+    if state is None:
+        return NONE, membership, NONE, NONE, NONE, NONE
+    return state.role, membership, state.term, state.leader or "none", state.lag, in_bytes(state.log_bytes)
+
+
+def status_of_node(
+    node_id: str, report: NodeReport | None, memberships: Mapping[str, str], *, address: str | None, pid: int | None,
+    state: str, reasons: Mapping[str, str], exit: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:  # fmt: skip
+    """Returns one item of `nodes` in `mufakat status --json`. `memberships` has a key for each group of the node.
+
+    `role`, `term` and `leader` refer to the node's first group, and are null if the node does not respond. The
+    `status` object has these fields for every group.
+    """
+
+    def fields(group: str, *more: str) -> dict[str, Any]:
+        found = report.groups.get(group) if report else None
+        return {name: getattr(found, name, None) for name in ("role", "term", "leader", *more)}
+
+    return {
+        "id": node_id,
+        "groups": [*memberships],
+        "address": address,
+        "pid": pid,
+        "state": state,
+        **fields(next(iter(memberships), "")),
+        "version": report.version if report else None,
+        "disk_free_bytes": report.disk.free_bytes if report and report.disk else None,
+        "reasons": reasons,
+        "exit": exit,
+        "status": {
+            group: {"member": membership or None, **fields(group, "lag", "log_bytes", "version", "known")}
+            for group, membership in memberships.items()
+        },
+    }
