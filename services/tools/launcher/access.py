@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from mufakat_server.common.hosts import LOOPBACK
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.parsers import join_address, parse_address, parse_flag
@@ -21,7 +22,8 @@ from mufakat_server.common.settings.tokens import Token, admin_token
 
 from .errors import UsageError
 
-LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "::1"})
+#: Narrower than `hosts.is_loopback`: these skip the TLS name check, and a resolver may send `x.localhost` elsewhere.
+LOOPBACK_HOSTS = ("localhost", LOOPBACK, "::1")
 #: Maps each accepted URL scheme to True if the scheme uses TLS.
 _SCHEMES = {"https://": True, "http://": False}
 

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from pathlib import Path
 
+from mufakat_server.common.hosts import LOOPBACK
 from mufakat_server.common.settings.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
 from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX
 from mufakat_server.common.system.start_mark import start_mark
@@ -33,9 +34,6 @@ from .backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
 from .stop_script import ensure_stop_script
 from .wiping import holds_anything, wipe_nodes
 
-#: The nodes of a local cluster listen only on this address.
-LOCAL_HOST = "127.0.0.1"
-
 #: The command that starts a node. `-P` prevents imports from the working directory.
 SERVE_COMMAND = (sys.executable, "-P", "-m", "mufakat_server.services.cli", "serve")
 
@@ -44,7 +42,8 @@ class LocalBackend(Backend):
     """Runs the nodes of one cluster as processes, with all their files in the home folder."""
 
     mode = "local"
-    host = LOCAL_HOST
+    #: The nodes of a local cluster listen only on this address.
+    host = LOOPBACK
 
     def __init__(
         self,
@@ -72,7 +71,7 @@ class LocalBackend(Backend):
         missing = [node for node in self.topology.nodes if not processes[node.id].is_running]
         peer_port = self.topology.peer_port
         wanted = [(port, node) for node in missing for port in (node.client_port, peer_port(node))]
-        check_ports(LOCAL_HOST, wanted, self.moving_advice)
+        check_ports(LOOPBACK, wanted, self.moving_advice)
 
     def node_environ(self, node: Node) -> dict[str, str]:
         """Returns the environment of a node's process.
@@ -89,12 +88,12 @@ class LocalBackend(Backend):
             "MUFAKAT_NODE_ID": node.id,
             "MUFAKAT_GROUPS": ",".join(node.groups),
             "MUFAKAT_CLUSTER": _addresses(companions),
-            "MUFAKAT_SITE": self.topology.site(lambda other: f"{LOCAL_HOST}:{other.client_port}"),
+            "MUFAKAT_SITE": self.topology.site(lambda other: f"{LOOPBACK}:{other.client_port}"),
             "MUFAKAT_SITE_NODES": _addresses(each for each in self.topology.nodes if each not in companions),
             "MUFAKAT_DATA_DIR": str(self.data_dir(node)),
             "MUFAKAT_LOG_FILE": str(self.log_path(node)),
             REDIS_VARIABLE: str(redis_port(self.cluster, node)),
-            **redis_environ(self.cluster, node, LOCAL_HOST),
+            **redis_environ(self.cluster, node, LOOPBACK),
             **({"MUFAKAT_JOIN": "true"} if self._joins(node) else {}),
             # Pass the offset only if it is not the default, because older releases do not know this setting.
             **({PEER_OFFSET_VARIABLE: str(peer_offset)} if peer_offset != PEER_PORT_OFFSET else {}),
@@ -171,7 +170,7 @@ class LocalBackend(Backend):
         self.stop(node)
 
     def member_address(self, node: Node) -> str:
-        return f"{LOCAL_HOST}:{node.client_port}"
+        return f"{LOOPBACK}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
         # A node started from a copy of the home has our cluster id and ports. Only `data_dir` tells it from ours.
@@ -307,4 +306,4 @@ def _reserved(data_dir: Path) -> ProcessFile:
 
 def _addresses(nodes: Iterable[Node]) -> str:
     """Formats nodes as in MUFAKAT_CLUSTER: `node1=127.0.0.1:8000,...`."""
-    return ",".join(f"{node.id}={LOCAL_HOST}:{node.client_port}" for node in nodes)
+    return ",".join(f"{node.id}={LOOPBACK}:{node.client_port}" for node in nodes)

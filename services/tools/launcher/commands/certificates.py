@@ -21,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from mufakat_server.common.clock import wall_us
 
+from ..access import LOOPBACK_HOSTS
 from ..errors import ClusterError, UsageError
 from ..home import write_file
 
@@ -29,8 +30,6 @@ AUTHORITY = "ca"
 AUTHORITY_DAYS = 3_650
 #: Certificates are backdated by this much to allow for clock skew.
 CLOCK_MINUTES = 10
-#: Every node certificate is also valid for these loopback names.
-LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 
 
 class KeyPair(NamedTuple):
@@ -49,7 +48,7 @@ def make_certificates(folder: Path, nodes: Mapping[str, Sequence[str]], days: in
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     authority = _load_authority(folder) or _new_authority(folder)
     for node, names in nodes.items():
-        made = _signed(node, tuple(dict.fromkeys((node, *LOOPBACK_NAMES, *names))), authority, days)
+        made = _signed(node, tuple(dict.fromkeys((node, *LOOPBACK_HOSTS, *names))), authority, days)
         _write(folder / node, made)
 
 
