@@ -178,7 +178,7 @@ def probe_lock(directory: Path) -> LockState:
 
 
 def probe_any_release(data_dir: Path) -> LockState:
-    """Like `probe_lock`, but also finds a node of the old release `fc3f489` by its pid file. Raises OSError."""
+    """Like `probe_lock`, but also finds a node of the release of log version 0 by its pid file. Raises OSError."""
     seen = probe_lock(data_dir)
     if seen.is_held or (recorded := recorded_process(data_dir)) is None:
         return seen
@@ -187,7 +187,7 @@ def probe_any_release(data_dir: Path) -> LockState:
 
 
 def runs_version0(data_dir: Path) -> bool:
-    """Returns whether a node of the old release `fc3f489` runs on this data directory. Raises OSError."""
+    """Returns whether a node of the release of log version 0 runs on this data directory. Raises OSError."""
     if (recorded := recorded_process(data_dir)) is None:
         return False
     _, _, is_alive = recorded

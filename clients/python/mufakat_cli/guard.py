@@ -1,7 +1,7 @@
-"""Starts the guard for a `lock run` of release `b5d9ecf4` that was already waiting during an upgrade.
+"""Starts the guard for a `lock run` that was already waiting during an upgrade.
 
-That release executes this path when it gets its lock. Nothing imports this file, because Python prefers the package
-with the same name.
+The release of log version 8 executes this path when it gets its lock. Nothing imports this file, because Python
+prefers the package with the same name.
 """
 
 from pathlib import Path

@@ -72,8 +72,8 @@ class Record:
 class Cluster:
     """The stored description of a cluster."""
 
-    #: A random id that every node reports. The old release fc3f489 stored no id and no settings. For a cluster of
-    #: that release, the id is empty until the current release starts a node (`services.compat.pid_files`).
+    #: A random id that every node reports. The release of log version 0 stored no id or settings. For a
+    #: cluster of that release, the id is empty until a newer release starts a node (`services.compat.pid_files`).
     id: str
     #: Environment variables for all nodes. Settings that are not listed have their defaults.
     settings: Mapping[str, str] = field(default_factory=dict)
@@ -221,7 +221,7 @@ class Home:
     def _decode(self, text: bytes) -> Cluster:
         fields = msgspec.json.decode(text)
         if isinstance(fields, dict) and "format" not in fields:
-            # The format of the old release fc3f489, which kept the file only while the cluster was up.
+            # The format of the release of log version 0, which kept the file only while the cluster was up.
             cluster = Cluster("", record=msgspec.convert(fields, Record), state=UP)
         else:
             content = msgspec.convert(fields, _Content)

@@ -72,8 +72,8 @@ HIDDEN = "(set; not shown)"
 def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
     """Returns the cluster with its effective settings. Raises Conflict if `environ` contradicts them.
 
-    `environ` can add settings only if the cluster has never run, or has run only under the old release fc3f489,
-    which saved no settings.
+    `environ` can add settings only if the cluster has never run, or has run only under the release of log
+    version 0, which saved no settings.
 
     Args:
         path: the file with the saved settings, for the error message.

@@ -127,7 +127,7 @@ class Backend(ABC):
 
     @abstractmethod
     def reports_cluster_id(self, node: Node) -> bool:
-        """Returns True if the running node reports a cluster id. Nodes of the old release fc3f489 do not."""
+        """Returns True if the running node reports a cluster id. Nodes of the release of log version 0 do not."""
 
     @abstractmethod
     def log_tail(self, node: Node, lines: int) -> list[str]:

@@ -185,7 +185,7 @@ class DockerBackend(Backend):
     def _check_volumes(self) -> None:
         """Raises Conflict if a new cluster would start on another cluster's volumes, which its nodes would reject.
 
-        Volumes without a cluster id file are accepted, because the old release `fc3f489` did not write that file.
+        Volumes without a cluster id file are accepted, because the release of log version 0 did not write it.
         """
         if self._home.cluster() is None and (volumes := self._volumes()) and self._have_cluster_id(volumes):
             raise Conflict(

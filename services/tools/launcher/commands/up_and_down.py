@@ -74,7 +74,7 @@ class LauncherContext:
         record = cluster.record
         assert record is not None
         if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
-            # The old release `fc3f489` saved no settings. Its nodes took the auth tokens from the environment.
+            # The release of log version 0 saved no settings. Its nodes took the auth tokens from the environment.
             cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
         if record.mode == "local":
             return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
@@ -315,8 +315,9 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
             end_unknown(home, context.environ)
         home.mark_down()
         if not cluster.id:
-            # A cluster.json without an id is from the old release `fc3f489`. Its format cannot say "down", so rewrite
-            # it in the new format. If the disk is full, the old file stays, and the next `up` restarts the nodes.
+            # A cluster.json without an id is from the release of log version 0. Its format cannot say "down", so
+            # rewrite it in the new format. If the disk is full, the old file stays, and the next `up` restarts the
+            # nodes.
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))
         if wipe:
