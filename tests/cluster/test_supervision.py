@@ -98,7 +98,7 @@ def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
         ("MUFAKAT_LOG_LEVLE", "debug", "MUFAKAT_LOG_LEVLE"),
         ("mufakat_auth_tokens", "admin:abcdefgh1", r"^mufakat_auth_tokens: .* you mean MUFAKAT_AUTH_TOKENS\.$"),
         # Without an admin token, the commands could not query the nodes and `up` would time out.
-        ("MUFAKAT_AUTH_TOKENS", "client:abcdefgh1", "need one admin:token"),
+        ("MUFAKAT_AUTH_TOKENS", "client:abcdefgh1", "has no admin token"),
     ],
 )
 def test_invalid_variable_fails_up_before_any_node_starts(surroundings, request_combined, variable, text, told):

@@ -51,7 +51,7 @@ async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, mon
     await queue.configure(max_messages=3)
 
     assert await queue.dead.redrive() == 3
-    assert "is full (max_messages); dead letters: 2" in caplog.text
+    assert "is full (max_messages); dead letters left: 2" in caplog.text
     await mk.ask("queue.deq", {"queue": "jobs"})
     with pytest.raises(mufakat.Refused, match="in flight"):
         await queue.delete()

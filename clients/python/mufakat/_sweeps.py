@@ -55,4 +55,5 @@ async def _wait_end(client: ClientBase, query: Mapping[str, Any], progress: Prog
         if row["state"] != "running":
             return row
         await asyncio.sleep(POLL_SECONDS)
-    raise OutcomeUnknown("The operation has ended, but its result is no longer stored.", reason="outcome_unknown")
+    detail = "The operation has ended, but its result is no longer stored. Check the state of the queue."
+    raise OutcomeUnknown(detail, reason="outcome_unknown")

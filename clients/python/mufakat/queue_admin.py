@@ -93,7 +93,8 @@ class DeadLetters:
                 return 0
         answer = await sweep(self._client, "queue.redrive", body, progress)
         if "limit" in answer:
-            logger.warning("queue %r is full (%s); dead letters: %d", self._queue, answer["limit"], answer["dead"])
+            text = "queue %r is full (%s); dead letters left: %d; redrive them later"
+            logger.warning(text, self._queue, answer["limit"], answer["dead"])
         return int(answer["moved"])
 
 
@@ -132,7 +133,7 @@ class Administering:
         """
         answer = await sweep(self.client, "queue.delete", {"queue": self.name, "force": force}, progress)
         if not answer["ok"]:
-            detail = f"`{self.name}` has messages in flight. `force=True` removes them, too."
+            detail = f"`{self.name}` was not deleted: it has messages in flight. `force=True` removes them, too."
             raise Refused(detail, reason=answer["reason"], facts={"in_flight": answer["in_flight"]})
         if "schedules" in answer:
             logger.warning("queue %r will be recreated by schedules: %s", self.name, ", ".join(answer["schedules"]))

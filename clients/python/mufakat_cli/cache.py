@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from mufakat import Client
 
 _TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the value expires.")
-_IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version.")
+_IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only at this version.")
 _DB = click.option(
     "--db",
     type=click.IntRange(0, 15),
@@ -58,7 +58,9 @@ def get_command(cluster: Cluster, key: str, db: int | None) -> None:
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @_TTL
 @click.option("--tag", "tags", multiple=True, help="A tag for `invalidate`. Can be repeated.")
-@click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version; 0: key is absent.")
+@click.option(
+    "--if-version", type=click.IntRange(0), metavar="VERSION", help="Only at this version; 0: only if KEY is missing."
+)
 @with_cluster_and_json
 def put_command(
     cluster: Cluster,

@@ -249,7 +249,8 @@ def _disks(responses: Reports) -> Iterator[Finding]:
         disk = response.disk
         if disk and disk.free_bytes < min(DISK_FREE_FRACTION * disk.total_bytes, DISK_FREE_BYTES):
             what = f"The disk of {node} is nearly full: {in_bytes(disk.free_bytes)} are left."
-            yield Finding(what, f"Free space for {response.data_dir}. A node with a full disk rejects writes.")
+            advice = f"Free some space on the disk of {response.data_dir}. A node with a full disk rejects writes."
+            yield Finding(what, advice)
 
 
 def _limits(responses: NodeResponses) -> Iterator[Finding]:
@@ -280,7 +281,7 @@ def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
                 name = queue["queue"]
                 what = f"The queue `{name}` uses {amount} of {limit} (limit `{setting}`)."
                 command = f"`mufakat queue set {quote(name)} {setting}=...`"
-                advice = f"It rejects messages at the limit. Add consumers, or raise it: {command}."
+                advice = f"It rejects messages at the limit. Add consumers, or raise the limit: {command}."
                 yield Finding(what, advice, (name,))
 
 

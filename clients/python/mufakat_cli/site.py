@@ -32,7 +32,7 @@ RESPONSE_SECONDS = 2.0
 #: Maximum number of nodes that are tried in turn as the gateway.
 GATEWAYS_MAX = 2
 
-_HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name (MUFAKAT_ALLOWED_HOSTS)."}
+_HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name. Add it to MUFAKAT_ALLOWED_HOSTS."}
 
 
 @dataclass(frozen=True, slots=True)

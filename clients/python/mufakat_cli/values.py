@@ -118,7 +118,7 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
         message = f"{name} looks like JSON but is invalid ({wrong}); if it is text, use --text."
         raise click.BadParameter(message) from None
     except RecursionError:
-        raise click.BadParameter("The value is JSON that is nested too deeply.") from None
+        raise click.BadParameter("The value is JSON that is nested too deeply. Flatten it, or use --text.") from None
     return msgspec.Raw(text.encode())
 
 

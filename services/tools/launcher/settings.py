@@ -173,7 +173,10 @@ def _check_all(settings: Mapping[str, str]) -> None:
     _check(settings)
     variable = next((each for each in (FILE_VARIABLE, TOKENS_VARIABLE) if settings.get(each)), None)
     if variable and admin_token(tokens_of(settings)) is None:
-        raise UsageError(f"{variable}: the cluster commands need one admin:token without a prefix.")
+        raise UsageError(
+            f"{variable} has no admin token that is valid for all names, but the cluster commands need one. Add an "
+            "entry admin:TOKEN, without `prefix=`."
+        )
 
 
 def _same(variable: str, text: str, kept: str | None) -> bool:

@@ -99,7 +99,7 @@ class CounterJump:
         """
         begins = self(index)
         if begins > NUMBERS_MAX:
-            raise RestoreRefused(f"its index {index} is too large for the current date")
+            raise RestoreRefused(f"its index {index} is too large for the current date; check the clock")
         return begins
 
     def __call__(self, number: int) -> int:
@@ -122,7 +122,10 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
     backup = verify_backup(path)
     life = life or restored_life(backup.checksum)
     if not is_restored_from(life, backup.checksum):
-        raise RestoreRefused(f"{life!r} is not the `--life` value of a restore of this backup")
+        raise RestoreRefused(
+            f"{life!r} is not the `--life` value of a restore of this backup; use the same file as in the first "
+            "restore, and the value that it printed"
+        )
     if not has_begun and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
         raise RestoreRefused(
             f"the group identity {life} was created at {_utc(made_us(life))}, and this node may have voted or "

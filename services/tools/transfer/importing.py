@@ -45,7 +45,7 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
             target.configure(proposed)
             echo("The proposed settings are in force.")
         elif proposed.policy != current.policy:
-            echo(f"The policy stays {current.policy}. `--configure` sets the proposed one.")
+            echo(f"The eviction policy stays {current.policy}. `--configure` sets the proposed one.")
         _copy(source, writer, before)
     _compare(source, target, limits, before)
 
@@ -84,7 +84,10 @@ def _check(found: Survey, capacity: Capacity, options: Options) -> None:
     """Raises an error that names all reasons against the import, if there are any."""
     problems = []
     if not capacity.holds(found.usage):
-        problems.append("The data does not fit. Add --configure if the nodes have the RAM for the proposal.")
+        problems.append(
+            "The data does not fit within the cache's limits. If the nodes have enough RAM, add --configure to set "
+            "the proposed limits."
+        )
     if found.unsupported and not options.skip_unsupported:
         problems.append("Some data cannot be stored. Add --skip-unsupported to go on without it.")
     if found.different and not options.replace:

@@ -31,7 +31,7 @@ _GZIP_START = b"\x1f\x8b"
 _ADVICE = {
     "NOAUTH": f" Give the password in {PASSWORD_VARIABLE}, or in the URL.",
     "NOPERM": " The user needs these ACL rules: ~* +@read +@connection +select +info +time +cluster|info",
-    "MASTERDOWN": " Import the primary. If it is lost, run `CONFIG SET replica-serve-stale-data yes` here.",
+    "MASTERDOWN": " Import the primary. If it is lost, run `CONFIG SET replica-serve-stale-data yes` on the replica.",
 }
 
 

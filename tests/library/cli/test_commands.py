@@ -131,7 +131,7 @@ SESSIONS = {
         queue send K a              -> \d+
         queue send K b              -> \d+
         queue receive K             -> \S+ a
-        queue delete K              -> 3! Messages of `K` in flight: 1. --force
+        queue delete K              -> 3! `K` was not deleted. Messages in flight: 1. --force
         queue delete K --force      -> 2! would be lost: 2. Without a terminal
         queue delete K --force --yes -> 2
         queue delete K --yes        -> 5! no queue `K`

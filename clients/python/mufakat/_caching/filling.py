@@ -249,7 +249,9 @@ class Filling(Generic[Value]):
         if isinstance(encoded, bytes):
             if self._is_required or len(encoded) <= OPTIONAL_BYTES_MAX:
                 return encoded, value
-            encoded = ValueError(f"it has {len(encoded)} bytes; more than {OPTIONAL_BYTES_MAX} need `required=True`")
+            encoded = ValueError(
+                f"it has {len(encoded)} bytes; pass `required=True` to cache more than {OPTIONAL_BYTES_MAX} bytes"
+            )
         if self._is_required:
             raise encoded
         self._client.refused_values.on_error(self._name, encoded)

@@ -227,7 +227,7 @@ class WebSocketLink:
         if len(data) + 2 > bytes_max:
             detail = f"The request has {len(data)} bytes, but the limit is {bytes_max}; send less data."
             if may_be_large:
-                detail += " The limit follows MUFAKAT_CACHE_VALUE_BYTES_MAX and MUFAKAT_CACHE_COMMAND_BYTES_MAX."
+                detail += " The limit depends on MUFAKAT_CACHE_VALUE_BYTES_MAX and MUFAKAT_CACHE_COMMAND_BYTES_MAX."
             self._answer(number, 413, {"ok": False, "reason": "too_large", "detail": detail})
             return
         if len(data) + 2 > self._frame_bytes_max:

@@ -260,7 +260,8 @@ class Message(Generic[Payload]):
         """Waits for an ack that is repeated in the background, and returns True if it has succeeded."""
         await asyncio.wait({retrying}, timeout=self._consumer.client.calls.seconds)
         if not retrying.done() or retrying.cancelled() or not retrying.result():
-            raise OutcomeUnknown("The outcome of `queue.ack` is still unknown.", reason="outcome_unknown")
+            detail = "The outcome of `queue.ack` is still unknown. If it fails, the message may be delivered again."
+            raise OutcomeUnknown(detail, reason="outcome_unknown")
         return bool(retrying.result()["ok"])
 
     def _give_up(self, settling: Settling) -> None:

@@ -119,7 +119,8 @@ def acquire_command(
     response = cluster.run(lambda client: acquire_and_print(client, fields, wait, once, print_response))
     if not response["ok"]:
         if response["reason"] == "not_held":
-            raise CommandFailed(f"`{key}` was granted, but the hold has already ended.", response)
+            advice = "Try again, with a longer --ttl if the hold expired."
+            raise CommandFailed(f"`{key}` was granted, but the hold has already ended. {advice}", response)
         if response["reason"] == "done" and once is not None:
             unusual = cluster.run(partial(once.explain_skip, key=key))
             raise Conflict(unusual or f"`{key}` is already marked as done for {once.name}.", response)

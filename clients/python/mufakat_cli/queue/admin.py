@@ -123,7 +123,7 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
     response = _sweep(cluster, "queue.delete", queue=queue, force=is_forced)
     if not response["ok"]:
         taken = response["in_flight"]
-        raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", response)
+        raise Conflict(f"`{queue}` was not deleted. Messages in flight: {taken}. --force drops these, too.", response)
     if "schedules" in response:
         names = ", ".join(response["schedules"])
         unschedule = suggest("queue", "unschedule")
@@ -179,7 +179,8 @@ def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> Non
 def _note_new(cluster: Cluster, queue: str) -> None:
     """Warns if the queue does not exist. The user may be preparing a new queue, or may have mistyped the name."""
     if not cluster.read("queue.stats", queue=queue)["exists"]:
-        click.echo(visible(f"`{queue}` is new: {suggest('queue', 'list')} shows all queues."), err=True)
+        advice = f"If the name is wrong, {suggest('queue', 'list')} shows all queues."
+        click.echo(visible(f"`{queue}` is new. {advice}"), err=True)
 
 
 def stats_of(cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None) -> dict[str, Any]:

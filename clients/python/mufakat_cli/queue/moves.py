@@ -21,10 +21,10 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
     """
     response = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
     if not response["ok"]:
-        moves = suggest("queue", "moves", queue)
-        raise Conflict(f"The move {response['move_id']} is still running: {moves}.", response)
+        advice = f"Wait for it, or cancel it. {suggest('queue', 'moves', queue)} shows its progress."
+        raise Conflict(f"The move {response['move_id']} is still running. {advice}", response)
     if not response["count"]:
-        warn(f"`{queue}` has no ready messages: {suggest('queue', 'list')} shows all.")
+        warn(f"`{queue}` has no ready messages: {suggest('queue', 'list')} shows all queues.")
     cluster.print_response(response, lambda: click.echo(response["move_id"]))
 
 

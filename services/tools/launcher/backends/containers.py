@@ -177,8 +177,8 @@ class DockerBackend(Backend):
             ensure_image(prebuilt)
         elif self._compose("build"):
             raise ImageNotBuilt(
-                "The image could not be built; the lines above say why. If the base image cannot be fetched, name a "
-                "local one in the environment variable MUFAKAT_BASE_IMAGE (like Debian, with Python 3.11 and venv)."
+                "The image could not be built; the lines above say why. If the base image cannot be fetched, set the "
+                "environment variable MUFAKAT_BASE_IMAGE to a local Debian-like image with Python 3.11 and venv."
             )
         self._check_volumes()
 

@@ -132,7 +132,10 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
         else:
             added = [node_id for node_id in ids if node_id in backend.topology.added]
             if not added:
-                raise ClusterError(f"The extra nodes of {group} were not added here. See `mufakat member list`.")
+                raise ClusterError(
+                    f"The group {group} has {len(ids)} nodes, but `scale` removes only nodes that were added on this "
+                    "host. Find the others with `mufakat member list`, and remove them with `mufakat member remove`."
+                )
             remove_member(context, target, added[-1])
             backend = context.require_backend()
     for node_id in ids:
@@ -227,7 +230,10 @@ def _new_node(backend: Backend, group: str | None, node_id: str) -> Node:
         ports = _ports(backend, node)
         if not taken.intersection(ports) and all(is_port_free(backend.host, each) for each in ports):
             return node
-    raise Conflict(f"There is no free port for {node_id} above the ports of {', '.join(hosted)}.")
+    raise Conflict(
+        f"There is no free port for {node_id} above the ports of {', '.join(hosted)}. Move the cluster to lower "
+        "ports with `--port-offset`."
+    )
 
 
 def _ports(backend: Backend, node: Node) -> tuple[int, ...]:

@@ -151,7 +151,7 @@ def _require_majority(backend: Backend, view: ClusterView, group: str, killed: s
         hints = " ".join(_restart_hint(backend, node) for node in down)
         raise ClusterError(
             f"No new leader of {group} can be elected: {left} of its {len(voters)} voters "
-            f"{'runs' if left == 1 else 'run'}, which is no majority. {hints}"
+            f"{'runs' if left == 1 else 'run'}, which is not a majority. {hints}"
         )
 
 

@@ -160,7 +160,10 @@ def up(context: LauncherContext, options: UpOptions) -> Backend:
     removed = [member.node.id for member in found.nodes if member.is_removed and member.node.id in ids]
     echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")
     if removed:
-        echo(f"{', '.join(removed)}: no longer a member. Use `mufakat member add` or `mufakat stop`.")
+        echo(
+            f"{', '.join(removed)}: no longer a member. `mufakat member add` adds a node again, and "
+            "`mufakat stop` stops it."
+        )
     return backend
 
 

@@ -94,4 +94,4 @@ def first_response(addresses: Sequence[tuple[str, int]], path: str, body: Any, *
     if status in (NO_RESPONSE, UNTRUSTED):
         named = ", ".join(join_address(*address) for address in addresses)
         raise ClusterError(f"None of {named or 'its nodes'} responds. `mufakat status` shows the running nodes.")
-    raise ClusterError(str(answer.get("detail") or f"A node returned status {status}."))
+    raise ClusterError(str(answer.get("detail") or f"A node returned status {status}. Its log may show why."))
