@@ -16,13 +16,13 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated import commands, snapshots
+from mufakat_server.services.queue.replicated import commands, life_cycle, snapshots
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
-from mufakat_server.services.queue.replicated.life_cycle import QueueStore
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
 from mufakat_server.services.queue.replicated.machine import Answer, QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, Message
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 from .conversion import Conversion
 
@@ -127,7 +127,7 @@ class Version0QueueMachine(QueueMachine):
             message_id = store.calendar.pop_due(context.time_ms)
             if message_id is None:
                 break
-            store.on_due(context, message_id)
+            life_cycle.on_due(store, context, message_id)
             context.spend(1)
         store.changed_queues.clear()
 

@@ -16,10 +16,10 @@ from mufakat_server.services.base.api.ranking import Cursor, first_after, format
 
 from .answers import Listed, QueueState, Totals
 from .replicated import queries
-from .replicated.life_cycle import QueueStore
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
 from .replicated.messages import ENDLESS_MS
 from .replicated.state import Queue, labels_bytes
+from .replicated.store import QueueStore
 
 #: Number of queues in one slice of the scan.
 SLICE_SIZE = 200

@@ -12,8 +12,8 @@ from mufakat_server.services.base.api.call import Call
 
 from .bodies import message_id_of
 from .local.consuming import store_of
-from .replicated.life_cycle import QueueStore
 from .replicated.messages import IN_FLIGHT
+from .replicated.store import QueueStore
 
 #: A message id, and the receipt of one of its deliveries if the request has one.
 Named = tuple[int, str | None]

@@ -26,7 +26,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 from ..replicated import queries
 from ..replicated.commands import Dequeue, GiveBack, Nack, Pop
 from ..replicated.dequeuing import nothing_for
-from ..replicated.life_cycle import QueueStore
+from ..replicated.store import QueueStore
 from .waiting import Waiter, WaitLists
 
 #: A waiting consumer also polls at this interval, because installing a Raft snapshot adds messages without waking it.

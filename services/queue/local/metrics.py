@@ -13,7 +13,7 @@ from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.services.base.api.call import Call
 
 from ..replicated import queries
-from ..replicated.life_cycle import QueueStore
+from ..replicated.store import QueueStore
 from .waiting import WaitLists
 
 #: Number of queues that get their own label if a scrape names no queue.

@@ -18,9 +18,9 @@ from mufakat_server.services.base.api.call import Call
 
 from ..answers import Removals
 from ..replicated.commands import Configure
-from ..replicated.life_cycle import QueueStore
 from ..replicated.messages import DEAD, IN_FLIGHT, Message
 from ..replicated.state import Queue, QueueSettings
+from ..replicated.store import QueueStore
 from ..sweeps.runner import wait_old_deletes
 from ..sweeps.scope import NO_SCOPE
 

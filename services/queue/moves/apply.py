@@ -18,10 +18,9 @@ from msgspec.structs import replace
 from mufakat_server.raft.state_machine import ApplyContext
 
 from ..replicated.capacity import Capacity, quota
-from ..replicated.contents import REQUEUE_SINCE
-from ..replicated.life_cycle import QueueStore
 from ..replicated.messages import NO_DETAILS, Details, Message
 from ..replicated.state import Lane, Queue
+from ..replicated.store import REQUEUE_SINCE, QueueStore
 from .commands import CancelMove, Move, MoveOn, Step
 from .scope import MoveScope
 from .state import MOVES_MAX, FailureReason, MoveRecord

@@ -10,7 +10,7 @@ from mufakat_server.services.base.api.operation import get, post
 from ..bodies import message_id_of
 from ..local.consuming import store_of
 from ..operations import check_queue_name
-from ..replicated.life_cycle import QueueStore
+from ..replicated.store import QueueStore
 from ..schedules.due_times import moment_of
 from ..schedules.operations import queue as queue
 from . import bodies

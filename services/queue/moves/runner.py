@@ -14,7 +14,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
-from ..replicated.life_cycle import QueueStore
+from ..replicated.store import QueueStore
 from .apply import is_blocked
 from .commands import MoveOn, Step
 from .state import MoveRecord

@@ -13,9 +13,9 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from .capacity import Capacity
 from .commands import More, NewFields
-from .life_cycle import QueueStore
 from .limits import MESSAGE_OVERHEAD_BYTES
 from .messages import Details, new_message
+from .store import QueueStore
 
 Answer = dict[str, Any]
 

@@ -12,7 +12,6 @@ from typing import Any
 from mufakat_server.services.base.replicated.limits import Limits
 
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
-from .life_cycle import QueueStore
 from .limits import (
     HASHED_IDS_SINCE,
     LABEL_BYTES_MAX,
@@ -23,6 +22,7 @@ from .limits import (
     TEXT_IDS_BYTES_MAX,
 )
 from .state import Labels, Queue, labels_bytes
+from .store import QueueStore
 
 
 class Capacity:

@@ -11,12 +11,12 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 
-from . import leftovers
+from . import leftovers, life_cycle
 from .capacity import Capacity
 from .commands import ChangeDelay, NewFields, ReachDate
-from .life_cycle import QueueStore
 from .limits import DUE_ALONE_MAX
 from .messages import DATED_MS, DELAYED
+from .store import QueueStore
 
 Answer = dict[str, Any]
 
@@ -45,7 +45,7 @@ def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, com
         if store.is_leftover(message_id, message):
             leftovers.drop(store, message_id, message)
         else:
-            store.end_delay(context, store.queues[message.queue], message_id, message)
+            life_cycle.end_delay(store, context, store.queues[message.queue], message_id, message)
     context.spend(len(due))
     context.events.append((DATES_TOPIC, None))
     return {"ok": True}
@@ -68,7 +68,7 @@ def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, c
         changed += 1
         due_ms = message.enqueued_ms + command.new_ms
         if due_ms <= context.time_ms:
-            store.end_delay(context, queue, message_id, message)
+            life_cycle.end_delay(store, context, queue, message_id, message)
         else:
             store.move(queue, message_id, message, message.moved(DELAYED, due_ms, 0, 0))
     context.spend(len(ids))

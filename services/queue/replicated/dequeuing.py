@@ -15,12 +15,13 @@ from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 
+from . import life_cycle
 from .capacity import Capacity, too_many_in_flight
 from .commands import Dequeue, Pop, Receive
-from .life_cycle import QueueStore
 from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
 from .messages import IN_FLIGHT, READY, SUSPECT_UNANSWERED, Consumer, Message
 from .state import Queue
+from .store import QueueStore
 
 Answer = dict[str, Any]
 
@@ -51,9 +52,9 @@ class Dequeuer:
         size = 0
         for _ in range(min(command.max, free_slots)):
             if is_sqs:
-                taken = self._next_in(groups, queue) or store.take(queue)
+                taken = self._next_in(groups, queue) or life_cycle.take(store, queue)
             else:
-                taken = store.take(queue) or self._next_in(groups, queue)
+                taken = life_cycle.take(store, queue) or self._next_in(groups, queue)
             if taken is None:
                 break
             message_id, message = taken
@@ -89,7 +90,7 @@ class Dequeuer:
         for delivery, message in current:
             # Never shorten a timeout. The consumer may have extended it and relies on the later deadline.
             if due_ms > message.due_ms:
-                self._store.extend(queue, int(delivery["msg_id"]), message, due_ms)
+                life_cycle.extend(self._store, queue, int(delivery["msg_id"]), message, due_ms)
         context.spend(len(current))
         return True
 
@@ -131,7 +132,7 @@ class Dequeuer:
         queue = self._store.queues.get(command.queue)
         taken = None
         if queue is not None and not queue.settings.paused:
-            taken = self._store.take(queue)
+            taken = life_cycle.take(self._store, queue)
         if queue is None or taken is None:
             return nothing_for(command)
         message_id, message = taken

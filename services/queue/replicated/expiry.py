@@ -15,10 +15,10 @@ queues that the entry changed.
 
 from collections.abc import Iterator
 
-from .life_cycle import QueueStore
 from .limits import FORGET_EVERY_MS, IDLE_MS
 from .messages import Message
 from .state import Queue, QueueSettings
+from .store import QueueStore
 
 #: A due time that is always in the past, so the cleanup runs immediately. (0 means never.)
 AT_ONCE_MS = 1
@@ -45,7 +45,7 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
     if store.dead_bytes > bytes_max and count_max > 0:
         queue = max(store.queues.values(), key=lambda each: each.dead_bytes)
         while queue.dead and store.dead_bytes > bytes_max and dropped < count_max:
-            store.drop(queue, *store.first_failed(queue))
+            store.drop(queue, *_first_failed(store, queue))
             queue.counters.dead_dropped += 1
             dropped += 1
     return dropped
@@ -85,12 +85,18 @@ def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:
         if _has_too_many_dead(queue):
             yield AT_ONCE_MS
         if queue.settings.dead_ttl_ms:
-            yield queue.expires_ms(store.first_failed(queue)[1])
+            yield queue.expires_ms(_first_failed(store, queue)[1])
     for _, message in _heads(store, queue):
         if not message.expires_ms:
             yield queue.expires_ms(message)
     if queue.dedup is not None and (oldest_ms := queue.dedup.window.oldest_ms()) is not None:
         yield oldest_ms + queue.settings.dedup_window_ms
+
+
+def _first_failed(store: QueueStore, queue: Queue) -> tuple[int, Message]:
+    """Returns the id and record of the dead letter that expires first. The queue must have a dead letter."""
+    message_id = queue.first_failed()
+    return message_id, store.messages[message_id]
 
 
 def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
@@ -103,7 +109,7 @@ def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
 def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
     dropped = 0
     while queue.dead and dropped < count_max:
-        message_id, message = store.first_failed(queue)
+        message_id, message = _first_failed(store, queue)
         if store.is_expired(queue, message):
             queue.counters.expired += 1
         elif _has_too_many_dead(queue):

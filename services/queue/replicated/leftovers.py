@@ -4,12 +4,12 @@ A leftover still counts towards the bytes of the Raft group, and keeps its deadl
 would take one visit per message. It is in no `Queue`, and does not count as a dead letter.
 """
 
-from .contents import QueueContents
 from .messages import DATED_MS, Message
 from .state import Queue
+from .store import QueueStore
 
 
-def abandon(store: QueueContents, queue: Queue) -> None:
+def abandon(store: QueueStore, queue: Queue) -> None:
     """Deletes a queue that still has messages. The caller must record the sweep that frees them."""
     _count(store, queue.name, len(queue))
     store.dead_bytes -= queue.dead_bytes
@@ -18,7 +18,7 @@ def abandon(store: QueueContents, queue: Queue) -> None:
     store.forget(queue)
 
 
-def drop(store: QueueContents, message_id: int, leftover: Message) -> None:
+def drop(store: QueueStore, message_id: int, leftover: Message) -> None:
     if leftover.deadline_ms:
         store.calendar.clear(message_id, leftover.deadline_ms)
     if leftover.due_ms > DATED_MS:
@@ -30,7 +30,7 @@ def drop(store: QueueContents, message_id: int, leftover: Message) -> None:
     _count(store, leftover.queue, -1)
 
 
-def restore(store: QueueContents, message_id: int, leftover: Message) -> None:
+def restore(store: QueueStore, message_id: int, leftover: Message) -> None:
     if leftover.deadline_ms:
         store.calendar.set(message_id, leftover.deadline_ms)
     if leftover.due_ms > DATED_MS:
@@ -42,6 +42,6 @@ def restore(store: QueueContents, message_id: int, leftover: Message) -> None:
     _count(store, leftover.queue, 1)
 
 
-def _count(store: QueueContents, name: str, change: int) -> None:
+def _count(store: QueueStore, name: str, change: int) -> None:
     if count := store.sweeps.leftovers.pop(name, 0) + change:
         store.sweeps.leftovers[name] = count

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from mufakat_server.raft.state_machine import ApplyContext
 
 from . import leftovers
-from .contents import AGES_SINCE, REQUEUE_SINCE, QueueContents
 from .messages import (
     DEAD,
     DELAYED,
@@ -23,6 +22,7 @@ from .messages import (
     Message,
 )
 from .state import Queue
+from .store import AGES_SINCE, REQUEUE_SINCE, QueueStore
 
 #: From this log version on, a dead letter records its last failure.
 FAILURES_SINCE = 7
@@ -35,183 +35,178 @@ ARRIVAL_SINCE = 8
 LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last attempt"
 
 
-class QueueStore(QueueContents):
-    def cancel(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Removes a cancelled message, which must not be a dead letter."""
-        self.remove(queue, message_id, message)
-        queue.counters.purged += 1
+def cancel(store: QueueStore, queue: Queue, message_id: int, message: Message) -> None:
+    """Removes a cancelled message, which must not be a dead letter."""
+    store.remove(queue, message_id, message)
+    queue.counters.purged += 1
 
-    def first_failed(self, queue: Queue) -> tuple[int, Message]:
-        """Returns the id and record of the dead letter that expires first. The queue must have a dead letter."""
-        message_id = queue.first_failed()
-        return message_id, self.messages[message_id]
 
-    def drop_oldest_dead(self, queue: Queue) -> None:
-        """Removes the dead letter with the lowest id. The queue must have a dead letter."""
-        message_id = queue.dead.first()
-        assert message_id is not None, queue.name
-        self.drop(queue, message_id, self.messages[message_id])
+def take(store: QueueStore, queue: Queue) -> tuple[int, Message] | None:
+    """Pops the next ready message and its id. The caller must then pass it to `store.move` or `store.drop`.
 
-    def take(self, queue: Queue) -> tuple[int, Message] | None:
-        """Pops the next ready message and its id. The caller must then pass the message to `move` or `drop`.
-
-        Drops expired messages on the way. Returns None if no message is ready, or if the current log entry has
-        reached its limit of dropped messages (`expiry_budget`).
-        """
-        if not queue.ready:
-            return None
-        for lane in queue.lanes:
-            while (message_id := lane.pop()) is not None:
-                message = self.messages.get(message_id)
-                if message is None:
-                    continue
-                assert message.state == READY, (message_id, message.state)
-                may_expire = message.expires_ms or queue.settings.message_ttl_ms
-                if not may_expire or not self.is_expired(queue, message):
-                    return message_id, message
-                # The message has expired. The periodic cleanup can miss it, because that cleanup checks only the
-                # head of the queue and drops a limited number of messages per log entry.
-                self.drop(queue, message_id, message)
-                queue.counters.expired += 1
-                self.expiry_budget -= 1
-                if self.expiry_budget <= 0:
-                    return None
+    Drops expired messages on the way. Returns None if no message is ready, or if the current log entry has
+    reached its limit of dropped messages (`expiry_budget`).
+    """
+    if not queue.ready:
         return None
-
-    def extend(
-        self, queue: Queue, message_id: int, message: Message, due_ms: int, last_attempt: bool | None = None
-    ) -> None:
-        """Makes the visibility timeout of an in-flight message end at `due_ms`."""
-        extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
-        if last_attempt is not None:
-            extended = extended.with_details(last_attempt_receipt=message.receipt if last_attempt else 0)
-        self.move(queue, message_id, message, extended)
-
-    def requeue(
-        self,
-        context: ApplyContext,
-        queue: Queue,
-        message_id: int,
-        message: Message,
-        delay_ms: int = 0,
-        *,
-        unseen: bool = False,
-        reason: str = "",
-        is_late: bool = False,
-        is_abandoned: bool = False,
-    ) -> str:
-        """Ends a delivery without an ack, and returns the name of the message's new state.
-
-        `unseen` means that the delivery reached no consumer and does not count towards `max_deliveries`. `is_late`
-        means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected.
-        """
-        settings = queue.settings
-        deliveries = message.deliveries - unseen
-        if message.is_cancelled:
-            self.cancel(queue, message_id, message)
-            return "cancelled"
-        if self.is_expired(queue, message):
-            self.drop(queue, message_id, message)
+    for lane in queue.lanes:
+        while (message_id := lane.pop()) is not None:
+            message = store.messages.get(message_id)
+            if message is None:
+                continue
+            assert message.state == READY, (message_id, message.state)
+            may_expire = message.expires_ms or queue.settings.message_ttl_ms
+            if not may_expire or not store.is_expired(queue, message):
+                return message_id, message
+            # The message has expired. The periodic cleanup can miss it, because that cleanup checks only the
+            # head of the queue and drops a limited number of messages per log entry.
+            store.drop(queue, message_id, message)
             queue.counters.expired += 1
-            return "expired"
-        if is_late and message.is_last_attempt:
-            self.dead_letter(context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
-            return "dead"
-        if settings.max_deliveries and deliveries >= settings.max_deliveries:
-            self.dead_letter(context, queue, message_id, message, reason=reason, is_late=is_late)
-            return "dead"
-        if settings.retry_ms and not delay_ms and not unseen:
-            delay_ms = settings.pause_ms(deliveries)
-        state, due_ms = (DELAYED, context.time_ms + delay_ms) if delay_ms else (READY, 0)
-        back = message.moved(state, due_ms, message.receipt, deliveries)
-        if not unseen and context.version >= UNANSWERED_SINCE:
-            before, count = 0 if back.details is None else back.details.unanswered, 0
-            if is_late or is_abandoned:
-                # After `SUSPECT_UNANSWERED` timeouts or disconnects in a row, a message is "suspect": it may be
-                # crashing its consumers. A consumer processes such a message without other messages.
-                # The message also becomes suspect if only one delivery remains. Otherwise another message could
-                # crash the consumer during that last delivery, and this message would become a dead letter.
-                is_last = deliveries + 1 == settings.max_deliveries
-                count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
-            if count != before:
-                back = back.with_unanswered(count)
-        if reason:
-            back = back.with_details(failure=_failure(context, message, reason, is_late))
-        self.move(queue, message_id, message, back)
-        if delay_ms:
-            return "delayed"
-        self._announce(context, queue, back)
-        return "ready"
+            store.expiry_budget -= 1
+            if store.expiry_budget <= 0:
+                return None
+    return None
 
-    def dead_letter(
-        self,
-        context: ApplyContext,
-        queue: Queue,
-        message_id: int,
-        message: Message,
-        *,
-        reason: str = "",
-        is_late: bool = False,
-    ) -> None:
-        """Makes a message a dead letter, in the `dead_letter_queue` if possible and otherwise in its own queue."""
-        dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
-        if reason or context.version >= FAILURES_SINCE:
-            since_ms = context.time_ms if context.version >= AGES_SINCE else 0
-            dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms)
-        queue.counters.dead_lettered += 1
-        if not self._forward_dead_letter(context, queue, message_id, message, dead):
-            self.move(queue, message_id, message, dead)
 
-    def _forward_dead_letter(
-        self, context: ApplyContext, queue: Queue, message_id: int, message: Message, dead: Message
-    ) -> bool:
-        """Moves a message to the `dead_letter_queue`. Returns False if that queue is not set, missing or full."""
-        to = self.queues.get(queue.settings.dead_letter_queue)
-        if to is None or to is queue:
-            return False
-        before = dead.details or NO_DETAILS
-        dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
-        details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
-        if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
-            return False
-        # The moved message keeps its enqueue time, but gets the full TTL of the new queue.
-        ttl_ms = to.settings.message_ttl_ms
-        if context.version >= ARRIVAL_SINCE:
-            details, ttl_ms = replace(details, arrived_ms=context.time_ms), 0
-        elif ttl_ms:
-            ttl_ms += context.time_ms - dead.enqueued_ms
-        self.transfer(context, queue, message_id, message, to, details, ttl_ms, message.enqueued_ms)
-        return True
+def extend(
+    store: QueueStore, queue: Queue, message_id: int, message: Message, due_ms: int, last_attempt: bool | None = None
+) -> None:
+    """Makes the visibility timeout of an in-flight message end at `due_ms`."""
+    extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
+    if last_attempt is not None:
+        extended = extended.with_details(last_attempt_receipt=message.receipt if last_attempt else 0)
+    store.move(queue, message_id, message, extended)
 
-    def on_due(self, context: ApplyContext, message_id: int) -> None:
-        """Handles a deadline of a message: the end of its visibility timeout, its delay or its TTL."""
-        message = self.messages.get(message_id)
-        assert message is not None, message_id
-        if self.is_leftover(message_id, message):
-            leftovers.drop(self, message_id, message)
-            return
-        queue = self.queues[message.queue]
-        if message.state == IN_FLIGHT:
-            self.requeue(context, queue, message_id, message, is_late=True)
-        elif message.state == DELAYED and message.due_ms <= context.time_ms:
-            self.end_delay(context, queue, message_id, message)
-        else:
-            self.remove(queue, message_id, message)
-            queue.counters.expired += 1
 
-    def end_delay(self, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
-        """Makes a delayed message ready, or drops it if it has expired."""
-        if self.is_expired(queue, message):
-            self.remove(queue, message_id, message)
-            queue.counters.expired += 1
-            return
-        ready = message.moved(READY, 0, message.receipt, message.deliveries)
-        if ready.details is not None and ready.details.arrived_ms == ENDLESS_MS:
-            ready = ready.with_details(arrived_ms=context.time_ms)
-        elif context.version >= AGES_SINCE:
-            ready = ready.with_details(since_ms=context.time_ms)
-        self.move(queue, message_id, message, ready)
-        self._announce(context, queue, message)
+def requeue(
+    store: QueueStore,
+    context: ApplyContext,
+    queue: Queue,
+    message_id: int,
+    message: Message,
+    delay_ms: int = 0,
+    *,
+    unseen: bool = False,
+    reason: str = "",
+    is_late: bool = False,
+    is_abandoned: bool = False,
+) -> str:
+    """Ends a delivery without an ack, and returns the name of the message's new state.
+
+    `unseen` means that the delivery reached no consumer and does not count towards `max_deliveries`. `is_late`
+    means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected.
+    """
+    settings = queue.settings
+    deliveries = message.deliveries - unseen
+    if message.is_cancelled:
+        cancel(store, queue, message_id, message)
+        return "cancelled"
+    if store.is_expired(queue, message):
+        store.drop(queue, message_id, message)
+        queue.counters.expired += 1
+        return "expired"
+    if is_late and message.is_last_attempt:
+        dead_letter(store, context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
+        return "dead"
+    if settings.max_deliveries and deliveries >= settings.max_deliveries:
+        dead_letter(store, context, queue, message_id, message, reason=reason, is_late=is_late)
+        return "dead"
+    if settings.retry_ms and not delay_ms and not unseen:
+        delay_ms = settings.pause_ms(deliveries)
+    state, due_ms = (DELAYED, context.time_ms + delay_ms) if delay_ms else (READY, 0)
+    back = message.moved(state, due_ms, message.receipt, deliveries)
+    if not unseen and context.version >= UNANSWERED_SINCE:
+        before, count = 0 if back.details is None else back.details.unanswered, 0
+        if is_late or is_abandoned:
+            # After `SUSPECT_UNANSWERED` timeouts or disconnects in a row, a message is "suspect": it may be
+            # crashing its consumers. A consumer processes such a message without other messages.
+            # The message also becomes suspect if only one delivery remains. Otherwise another message could
+            # crash the consumer during that last delivery, and this message would become a dead letter.
+            is_last = deliveries + 1 == settings.max_deliveries
+            count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
+        if count != before:
+            back = back.with_unanswered(count)
+    if reason:
+        back = back.with_details(failure=_failure(context, message, reason, is_late))
+    store.move(queue, message_id, message, back)
+    if delay_ms:
+        return "delayed"
+    store.announce(context, queue, back)
+    return "ready"
+
+
+def dead_letter(
+    store: QueueStore,
+    context: ApplyContext,
+    queue: Queue,
+    message_id: int,
+    message: Message,
+    *,
+    reason: str = "",
+    is_late: bool = False,
+) -> None:
+    """Makes a message a dead letter, in the `dead_letter_queue` if possible and otherwise in its own queue."""
+    dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
+    if reason or context.version >= FAILURES_SINCE:
+        since_ms = context.time_ms if context.version >= AGES_SINCE else 0
+        dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms)
+    queue.counters.dead_lettered += 1
+    if not _forward_dead_letter(store, context, queue, message_id, message, dead):
+        store.move(queue, message_id, message, dead)
+
+
+def _forward_dead_letter(
+    store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message, dead: Message
+) -> bool:
+    """Moves a message to the `dead_letter_queue`. Returns False if that queue is not set, missing or full."""
+    to = store.queues.get(queue.settings.dead_letter_queue)
+    if to is None or to is queue:
+        return False
+    before = dead.details or NO_DETAILS
+    dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
+    details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
+    if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
+        return False
+    # The moved message keeps its enqueue time, but gets the full TTL of the new queue.
+    ttl_ms = to.settings.message_ttl_ms
+    if context.version >= ARRIVAL_SINCE:
+        details, ttl_ms = replace(details, arrived_ms=context.time_ms), 0
+    elif ttl_ms:
+        ttl_ms += context.time_ms - dead.enqueued_ms
+    store.transfer(context, queue, message_id, message, to, details, ttl_ms, message.enqueued_ms)
+    return True
+
+
+def on_due(store: QueueStore, context: ApplyContext, message_id: int) -> None:
+    """Handles a deadline of a message: the end of its visibility timeout, its delay or its TTL."""
+    message = store.messages.get(message_id)
+    assert message is not None, message_id
+    if store.is_leftover(message_id, message):
+        leftovers.drop(store, message_id, message)
+        return
+    queue = store.queues[message.queue]
+    if message.state == IN_FLIGHT:
+        requeue(store, context, queue, message_id, message, is_late=True)
+    elif message.state == DELAYED and message.due_ms <= context.time_ms:
+        end_delay(store, context, queue, message_id, message)
+    else:
+        store.remove(queue, message_id, message)
+        queue.counters.expired += 1
+
+
+def end_delay(store: QueueStore, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
+    """Makes a delayed message ready, or drops it if it has expired."""
+    if store.is_expired(queue, message):
+        store.remove(queue, message_id, message)
+        queue.counters.expired += 1
+        return
+    ready = message.moved(READY, 0, message.receipt, message.deliveries)
+    if ready.details is not None and ready.details.arrived_ms == ENDLESS_MS:
+        ready = ready.with_details(arrived_ms=context.time_ms)
+    elif context.version >= AGES_SINCE:
+        ready = ready.with_details(since_ms=context.time_ms)
+    store.move(queue, message_id, message, ready)
+    store.announce(context, queue, message)
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:

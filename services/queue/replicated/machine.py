@@ -23,11 +23,10 @@ from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 from ..moves import apply as move_handlers
 from ..schedules import apply as schedule_handlers
 from ..sweeps import apply as sweep_handlers
-from . import commands, delays, expiry, snapshots, sweeps
+from . import commands, delays, expiry, life_cycle, snapshots, sweeps
 from .arrivals import PLAIN, NewMessages
 from .capacity import Capacity
 from .dequeuing import Dequeuer, with_content, without_content
-from .life_cycle import QueueStore
 from .limits import (
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
@@ -40,6 +39,7 @@ from .limits import (
 )
 from .messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
 from .state import merged
+from .store import QueueStore
 
 Answer = dict[str, Any]
 
@@ -147,7 +147,7 @@ class QueueMachine:
             store.expiry_budget = min(DUE_PER_ENTRY_MAX, EXPIRED_PER_ENTRY_MAX)
         if now_ms >= store.calendar.quiet_until_ms:
             while left and (message_id := store.calendar.pop_due(now_ms)) is not None:
-                store.on_due(context, message_id)
+                life_cycle.on_due(store, context, message_id)
                 left -= 1
         if store.queues_due:
             left -= expiry.advance(store, left)
@@ -315,7 +315,8 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return message
-        state = self.store.requeue(
+        state = life_cycle.requeue(
+            self.store,
             context,
             self.store.queues[message.queue],
             command.msg_id,
@@ -349,7 +350,8 @@ class QueueMachine:
             return {"ok": False, "reason": "not_in_flight"}
         queue = self.store.queues[message.queue]
         visibility_ms = command.visibility_ms or queue.settings.visibility_ms
-        self.store.extend(queue, command.msg_id, message, context.time_ms + visibility_ms, command.last_attempt)
+        due_ms = context.time_ms + visibility_ms
+        life_cycle.extend(self.store, queue, command.msg_id, message, due_ms, command.last_attempt)
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 
     def _reject(self, context: ApplyContext, command: commands.Reject) -> Answer:
@@ -359,9 +361,9 @@ class QueueMachine:
         queue = self.store.queues[message.queue]
         if message.is_cancelled:
             # A cancelled message must not become a dead letter, because a redrive could deliver it again.
-            self.store.cancel(queue, command.msg_id, message)
+            life_cycle.cancel(self.store, queue, command.msg_id, message)
         else:
-            self.store.dead_letter(context, queue, command.msg_id, message, reason=command.reason)
+            life_cycle.dead_letter(self.store, context, queue, command.msg_id, message, reason=command.reason)
         return {"ok": True}
 
     def _cancel(self, context: ApplyContext, command: commands.Cancel) -> Answer:
@@ -381,7 +383,7 @@ class QueueMachine:
         if self.store.is_expired(queue, message):
             # The message has expired and only waits for its removal.
             return "not_found"
-        self.store.cancel(queue, message_id, message)
+        life_cycle.cancel(self.store, queue, message_id, message)
         return "cancelled"
 
     # Administration

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from .life_cycle import QueueStore
 from .limits import DELIVERY_BYTES_MAX
 from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
 from .state import Queue, QueueCounters, QueueSettings, iter_sorted
+from .store import QueueStore
 
 #: Maximum number of ids that one peek scans. This includes leftover ids of messages that were already removed.
 SCANNED_MAX = 10_000

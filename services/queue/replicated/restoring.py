@@ -16,10 +16,10 @@ import msgspec
 from ..sweeps.scope import NO_SCOPE
 from . import leftovers
 from .fifo import Fifo
-from .life_cycle import QueueStore
 from .limits import MESSAGE_OVERHEAD_BYTES
 from .messages import NOT_ARRIVED, READY, Details, Failure, Message
 from .state import Queue
+from .store import QueueStore
 
 #: A snapshot stores a message as a list, its *row*: the id, then these fields. The last two may be missing.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)

@@ -31,11 +31,12 @@ import msgspec
 
 from ..moves.scope import MoveScope
 from .fifo import FrozenFifo
-from .life_cycle import QueueStore
 from .limits import FORGET_EVERY_MS
-from .messages import NO_DETAILS, Details, Message, MessageTable
+from .message_table import MessageTable
+from .messages import NO_DETAILS, Details, Message
 from .restoring import Restorer
 from .state import Queue, QueueCounters, QueueSettings
+from .store import QueueStore
 
 #: Maximum number of messages and payload bytes per record, so that building a record takes less than a millisecond.
 MESSAGES_PER_RECORD = 256

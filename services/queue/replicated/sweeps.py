@@ -17,11 +17,10 @@ from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 from ..sweeps.scope import NO_SCOPE
 from . import leftovers
 from .commands import Delete, Purge, Redrive
-from .contents import AGES_SINCE
-from .life_cycle import QueueStore
 from .limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from .state import Queue, QueueCounters, QueueSettings
+from .store import AGES_SINCE, QueueStore
 
 Answer = dict[str, Any]
 
@@ -149,7 +148,7 @@ def _drop(
     """Runs one step. Drops dead letters first, then scans all messages after `after_id` for the other `states`."""
     dropped, most = 0, _most(context)
     while DEAD in states and dropped < most and _starts_with_dead(store, queue, before_id):
-        store.drop_oldest_dead(queue)
+        _drop_oldest_dead(store, queue)
         dropped += 1
     context.spend(dropped)
     left = count_live(queue, states)
@@ -167,6 +166,13 @@ def _drop(
         "before_id": before_id,
         "after_id": after_id,
     }
+
+
+def _drop_oldest_dead(store: QueueStore, queue: Queue) -> None:
+    """Removes the dead letter with the lowest id. The queue must have a dead letter."""
+    message_id = queue.dead.first()
+    assert message_id is not None, queue.name
+    store.drop(queue, message_id, store.messages[message_id])
 
 
 def _scan(

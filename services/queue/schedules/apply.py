@@ -15,8 +15,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from ..replicated.arrivals import details_of, first_with
 from ..replicated.capacity import Capacity, quota
-from ..replicated.life_cycle import QueueStore
 from ..replicated.messages import new_message
+from ..replicated.store import QueueStore
 from .commands import Fire, Firing, Schedule, Unschedule
 from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
 

@@ -10,9 +10,9 @@ from mufakat_server.raft.state_machine import ApplyContext
 from ..replicated import delays, leftovers, sweeps
 from ..replicated.capacity import Capacity, quota
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
-from ..replicated.life_cycle import QueueStore
 from ..replicated.messages import DEAD
 from ..replicated.state import Queue
+from ..replicated.store import QueueStore
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
 from .scope import SWEEP_SCOPE_SINCE
 from .state import SWEEPS_MAX, SweepRecord

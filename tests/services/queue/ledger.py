@@ -10,9 +10,9 @@ from typing import Any
 
 from mufakat_server.services.queue.moves.commands import Move, MoveOn
 from mufakat_server.services.queue.replicated import commands, queries
-from mufakat_server.services.queue.replicated.life_cycle import QueueStore
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Message
 from mufakat_server.services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules.commands import Fire
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep, step_of
 from tests.services.queue.driver import Driver

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from mufakat_server.services.queue.replicated.commands import Ack, Cancel, Configure, Dequeue, Enqueue, Redrive
-from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
+from mufakat_server.services.queue.replicated.store import REQUEUE_SINCE
 from tests.services.queue.driver import Driver
 from tests.services.queue.test_moves import begin, fail_first, go_on, put, ready
 

@@ -3,7 +3,8 @@
 from tests.simulation.planted import Bug
 
 _MACHINE = "services.queue.replicated.machine:QueueMachine"
-_STORE = "services.queue.replicated.life_cycle:QueueStore"
+_STORE = "services.queue.replicated.store:QueueStore"
+_LIFE_CYCLE = "services.queue.replicated.life_cycle"
 _NEW_MESSAGE = "services.queue.replicated.messages:new_message"
 _GROUPS = "services.queue.replicated.message_groups"
 _CONSUMING = "services.queue.local.consuming"
@@ -16,10 +17,10 @@ _STANDS = """\
 _IS_THERE = """\
             message = self.store.messages.get(int(delivery["msg_id"]))
 """
-_BURY = "            self.dead_letter(context, queue, message_id, message, reason=reason, is_late=is_late)\n"
+_BURY = "        dead_letter(store, context, queue, message_id, message, reason=reason, is_late=is_late)\n"
 _RETURNED = """\
-        self._announce(context, queue, back)
-        return "ready"
+    store.announce(context, queue, back)
+    return "ready"
 """
 
 BUGS = (
@@ -66,8 +67,8 @@ BUGS = (
     Bug(
         "extended_visibility_stays",
         f"{_MACHINE}._extend",
-        "context.time_ms + visibility_ms,",
-        "message.due_ms,",
+        "context.time_ms + visibility_ms",
+        "message.due_ms",
         group="queue",
         symptom="a message is given to another although its consumer asked for more time",
     ),
@@ -108,15 +109,15 @@ BUGS = (
     ),
     Bug(
         "dead_letter_is_lost",
-        f"{_STORE}.requeue",
+        f"{_LIFE_CYCLE}:requeue",
         _BURY,
-        "            self.drop(queue, message_id, message)\n",
+        "        store.drop(queue, message_id, message)\n",
         group="queue",
         symptom="a message that was delivered too often is gone",
     ),
     Bug(
         "end_of_a_visibility_is_no_delivery",
-        f"{_STORE}.on_due",
+        f"{_LIFE_CYCLE}:on_due",
         "message, is_late=True)",
         "message, unseen=True)",
         group="queue",
@@ -156,8 +157,8 @@ BUGS = (
     ),
     Bug(
         "expired_message_is_not_counted",
-        f"{_STORE}.requeue",
-        "            queue.counters.expired += 1\n",
+        f"{_LIFE_CYCLE}:requeue",
+        "        queue.counters.expired += 1\n",
         "",
         group="queue",
         symptom="the counters do not add up",
@@ -172,16 +173,16 @@ BUGS = (
     ),
     Bug(
         "end_of_a_visibility_wakes_nobody",
-        f"{_STORE}.requeue",
+        f"{_LIFE_CYCLE}:requeue",
         _RETURNED,
-        _RETURNED.replace("        self._announce(context, queue, back)\n", ""),
+        _RETURNED.replace("    store.announce(context, queue, back)\n", ""),
         group="queue",
         symptom="a consumer sleeps on although a message came back",
     ),
     Bug(
         "end_of_a_delay_wakes_nobody",
-        f"{_STORE}.end_delay",
-        "        self._announce(context, queue, message)\n",
+        f"{_LIFE_CYCLE}:end_delay",
+        "    store.announce(context, queue, message)\n",
         "",
         group="queue",
         symptom="a consumer sleeps on although a delayed message became ready",

@@ -1,7 +1,8 @@
-"""The data of the queue state machine, and the basic operations that change it.
+"""The *store*: the data of the queue state machine, and the basic operations that change it.
 
 A message changes only in `add` (or `add_one`), `move` and `drop`. These keep the message table, the queue, the byte
-counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
+counts and the deadline calendar consistent. The module `life_cycle` decides when a message changes.
+Nothing here reads a clock: time is an argument.
 
 A queue has one *lane* per priority, with the ids of the ready messages in delivery order. A *message group* is
 delivered in order, as in SQS FIFO, so only one of its messages is in a lane: the *active* message. A command may
@@ -11,7 +12,6 @@ be iterating over the lanes, so a group's next message joins its lane only after
 """
 
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 
@@ -26,6 +26,7 @@ from ..sweeps.state import Sweeps
 from .commands import NewFields
 from .deadlines import DeadlineCalendar
 from .limits import DUE_PER_ENTRY_MAX, HASHED_IDS_SINCE, MESSAGE_OVERHEAD_BYTES
+from .message_table import MessageTable
 from .messages import (
     DATED_MS,
     DEAD,
@@ -36,7 +37,6 @@ from .messages import (
     Consumers,
     Details,
     Message,
-    MessageTable,
     new_message,
 )
 from .state import Queue, QueueSettings, labels_bytes
@@ -48,7 +48,7 @@ REQUEUE_SINCE = 8
 AGES_SINCE = 9
 
 
-class QueueContents:
+class QueueStore:
     def __init__(self) -> None:
         #: By name, in order of creation.
         self.queues: dict[str, Queue] = {}
@@ -89,7 +89,7 @@ class QueueContents:
         #: Bytes of the deduplication ids that are reserved for a time window, in all queues.
         self.dedup_bytes = 0
         #: Discarded containers. Freeing them takes time, so each entry frees only a few.
-        self.garbage: list[Any] = []
+        self.garbage: list[object] = []
         #: Bytes of the labels of all queues.
         self.label_bytes = 0
 
@@ -408,7 +408,7 @@ class QueueContents:
             self.expiry_budget -= old_max - left
             context.spend(old_max - left)
 
-    def _announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
+    def announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
         """Wakes a consumer for a ready message. For a message in a group, `activate_groups` does that instead."""
         if not message.group:
             self.announce_ready(context, queue, 1)
