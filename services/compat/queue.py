@@ -16,11 +16,19 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.queue.replicated import commands, life_cycle, snapshots
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.machine import Answer, QueueMachine
+from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, Message
+from mufakat_server.services.queue.replicated.results import (
+    DequeueResult,
+    EnqueueBatchResult,
+    EnqueueResult,
+    ErrorResult,
+    Limit,
+)
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
@@ -72,7 +80,7 @@ class Version0Queue(Queue):
         """The size of the payloads only."""
         return self.bytes - MESSAGE_OVERHEAD_BYTES * len(self)
 
-    def exceeded_limit(self, count: int, size: int) -> str | None:
+    def exceeded_limit(self, count: int, size: int) -> Limit | None:
         if len(self) + count > self.settings.max_messages:
             return "max_messages"
         return "max_bytes" if self.shown_bytes + size > self.settings.max_bytes else None
@@ -94,14 +102,14 @@ class Version0Store(QueueStore):
 
 
 class Version0Capacity(Capacity):
-    def _check_total(self, count: int, size: int) -> Answer | None:
+    def _check_total(self, count: int, size: int) -> ErrorResult | None:
         store, space = self._store, BYTES_MAX - size
         # Counting the messages is slow, so do it only near the limit.
         if store.bytes <= space or store.bytes - MESSAGE_OVERHEAD_BYTES * len(store.messages) <= space:
             return None
         return quota(f"the queues together hold at most {BYTES_MAX} bytes; consume some first")
 
-    def _full_error(self, queue: Queue, limit: str) -> Answer:
+    def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:
         if limit == "max_messages":
             return quota(f"this queue holds at most {queue.settings.max_messages} messages; consume some first")
         return quota(f"this queue holds at most {queue.settings.max_bytes} bytes; consume some first")
@@ -114,11 +122,11 @@ class Version0QueueMachine(QueueMachine):
         super().__init__()
         self._use(Version0Store())
 
-    def apply(self, context: ApplyContext, command: Any) -> Answer:
+    def apply(self, context: ApplyContext, command: Command) -> CommandResult:
         self.advance(context)
-        answer = self._handlers[type(command)](context, command)
+        result = self._handlers[type(command)](context, command)
         self.store.changed_queues.clear()
-        return answer
+        return result
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
         store = self.store
@@ -134,18 +142,18 @@ class Version0QueueMachine(QueueMachine):
     def next_due_ms(self) -> int | None:
         return self.store.calendar.next_due_ms()
 
-    def to_store(self, answer: Answer) -> Answer:
+    def to_store(self, result: DequeueResult) -> DequeueResult:
         """Returns the result to store under an idempotency key. Unlike later versions, it includes the payloads."""
-        return answer
+        return result
 
-    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
+    def repeat(self, context: ApplyContext, command: Command, kept: DequeueResult) -> DequeueResult:
         return kept
 
-    def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
+    def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
         ttl_ms = command.ttl_ms or self._ttl_ms(command.queue)
         return super()._enqueue(context, msgspec.structs.replace(command, ttl_ms=ttl_ms) if ttl_ms else command)
 
-    def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> Answer:
+    def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> EnqueueBatchResult:
         stamped = tuple(
             (name, payload, priority, delay_ms, ttl_ms or self._ttl_ms(name))
             for name, payload, priority, delay_ms, ttl_ms in command.messages

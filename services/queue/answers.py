@@ -1,13 +1,15 @@
 """Response structs of the queue operations. A payload is any JSON value and is passed through as text."""
 
-from typing import Any, Literal
+from collections.abc import Sequence
+from typing import Literal
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.services.base.api.answers import Answer, NotDone
 
-State = Literal["ready", "in_flight", "delayed", "dead"]
+from .replicated.query_results import MessageResult, StateName
+from .replicated.results import DeliveryResult, DequeueResult
 
 
 class Enqueued(Answer, kw_only=True):
@@ -284,27 +286,38 @@ class Peeked(Answer, kw_only=True):
     `state` is null if the request names an unknown `msg_id`."""
 
     queue: str
-    state: State | None
+    state: StateName | None
     messages: list[PeekedMessage]
     next: str | None
 
 
-def with_raw_payloads(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Returns copies of the messages. Payload and headers are wrapped in `Raw`, so they are not encoded again."""
-    copies = [{**message, "payload": Raw(message["payload"])} for message in messages]
-    for message in copies:
-        if "headers" in message:
-            message["headers"] = Raw(message["headers"])
-    return copies
+def messages_of(deliveries: list[DeliveryResult]) -> list[Message]:
+    return msgspec.convert(_with_raw_payloads(deliveries), list[Message])
 
 
-def deliveries_of(
-    messages: list[dict[str, Any]], *, many: bool, **more: Any
-) -> Delivered | DeliveredMany | NothingDelivered:
+def peeked_of(messages: list[MessageResult]) -> list[PeekedMessage]:
+    return msgspec.convert(_with_raw_payloads(messages), list[PeekedMessage])
+
+
+def deliveries_of(result: DequeueResult, *, many: bool) -> Delivered | DeliveredMany | NothingDelivered:
+    messages, replayed = result.get("messages", []), result.get("replayed", UNSET)
     if many:
         if not messages:
-            return NothingDelivered(messages=[], **more)
-        return DeliveredMany(messages=msgspec.convert(with_raw_payloads(messages), list[Message]), **more)
+            return NothingDelivered(messages=[], replayed=replayed)
+        return DeliveredMany(messages=messages_of(messages), replayed=replayed)
     if not messages:
-        return NothingDelivered(msg_id=None, payload=None, **more)
-    return msgspec.convert({**with_raw_payloads(messages[:1])[0], **more}, Delivered)
+        return NothingDelivered(msg_id=None, payload=None, replayed=replayed)
+    delivered = msgspec.convert(_with_raw_payloads(messages[:1])[0], Delivered)
+    delivered.replayed = replayed
+    return delivered
+
+
+def _with_raw_payloads(messages: Sequence[DeliveryResult | MessageResult]) -> list[dict[str, object]]:
+    """Returns copies of the messages. Payload and headers are wrapped in `Raw`, so they are not encoded again."""
+    copies = []
+    for message in messages:
+        copy = {**message, "payload": Raw(message["payload"])}
+        if "headers" in message:
+            copy["headers"] = Raw(message["headers"])
+        copies.append(copy)
+    return copies

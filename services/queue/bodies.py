@@ -16,7 +16,6 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
-from .answers import State
 from .replicated.arrivals import PLAIN
 from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, More, Nack, NewFields, Purge
 from .replicated.limits import (
@@ -32,6 +31,7 @@ from .replicated.limits import (
 )
 from .replicated.messages import DEAD, DELAYED, READY
 from .replicated.queries import STATES, Cursor, parse_cursor
+from .replicated.query_results import StateName
 
 QUEUE_DEFAULT = "default"
 
@@ -226,7 +226,7 @@ class PurgeBody(Struct, forbid_unknown_fields=True):
     """Without `state`, all messages that are not in flight are removed."""
 
     queue: Name
-    state: Annotated[State | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
+    state: Annotated[StateName | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
     background: InBackground = False
 
 
@@ -258,7 +258,7 @@ class StatsQuery(Struct, forbid_unknown_fields=True):
 
 class PeekQuery(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
-    state: Annotated[State, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = "ready"
+    state: Annotated[StateName, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = "ready"
     limit: Annotated[int, Meta(ge=1, le=PEEK_MAX)] = 10
     after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     contains: Annotated[

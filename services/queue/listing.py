@@ -17,6 +17,7 @@ from mufakat_server.services.base.api.ranking import Cursor, first_after, format
 from .answers import Listed, QueueState, Totals
 from .replicated import queries
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
+from .replicated.machine import QueueMachine
 from .replicated.messages import ENDLESS_MS
 from .replicated.state import Queue, labels_bytes
 from .replicated.store import QueueStore
@@ -52,11 +53,11 @@ _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
 }
 
 
-async def page_of(call: Call, query: ListQuery) -> Listed:
+async def page_of(call: Call[QueueMachine], query: ListQuery) -> Listed:
     """Returns one page of queues. Raises ApiError 400 if `after` is invalid."""
     is_by_name = query.sort == "name"
     after = (0, query.after) if is_by_name else parse_cursor(query.after, is_most_first=query.sort != "oldest")
-    store: QueueStore = (await call.linearizable()).store
+    store = (await call.linearizable()).store
     totals = Totals()
     sort_keys = _sort_keys(store, query, narrowed(call.prefixes, query.prefix), totals)
     first = await first_after(after, sort_keys, query.limit + 1)

@@ -18,6 +18,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import BY_STREAM, Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, bodies, listing
@@ -44,7 +45,7 @@ from .answers import (
     Rejected,
     Stats,
     deliveries_of,
-    with_raw_payloads,
+    peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
 from .local.consuming import UndeliveredMessages, consume, consumer_args, store_of
@@ -52,9 +53,11 @@ from .local.dates import replicate_dated
 from .local.history import QueueHistory
 from .local.metrics import Deliveries, count_deliveries, count_enqueued, measure
 from .local.retention import configure_audited, preview
-from .local.subscribing import AbandonedDeliveries, attach_delivery, subscribe, update_unacked
+from .local.subscribing import AbandonedDeliveries, DeliveryCommand, attach_delivery, subscribe, update_unacked
 from .local.waiting import WaitLists
 from .replicated import commands, queries
+from .replicated.machine import QueueMachine
+from .replicated.results import SendResult
 
 _ONE = {"msg_id": "17", "receipt": "4"}
 
@@ -63,7 +66,7 @@ Done = TypeVar("Done")
 queue = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: Replica) -> None:
+def attach(context: NodeContext, node: Replica[QueueMachine]) -> None:
     """Creates the local queue state of a node and registers the queue metrics."""
     wait_lists = context.parts[WaitLists] = WaitLists(node)
     node.count_waiting = lambda: wait_lists.waiting
@@ -94,7 +97,7 @@ def attach(context: NodeContext, node: Replica) -> None:
 
 
 @queue.answers("queue.enq", post("/queue/enq"), refuses=WRITE, example={"key": "user:42", "value": "hello"})
-async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
+async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
     command = bodies.enqueue_of(body, _bounds(call))
     return await _enqueue(call, command, (body,), Enqueued)
@@ -106,7 +109,7 @@ async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
     refuses=WRITE,
     example={"queue": "default", "payload": {"n": 1}},
 )
-async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
+async def push(call: Call[QueueMachine], body: bodies.PushBody) -> Enqueued | NotKept:
     """Enqueue a message. Its payload is delivered unchanged."""
     command = bodies.push_of(body, _bounds(call))
     return await _enqueue(call, command, (body,), Enqueued)
@@ -115,7 +118,7 @@ async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
 @queue.answers(
     "queue.enq_batch", post("/queue/enq_batch"), refuses=WRITE, example={"messages": [{"payload": 1}, {"value": 2}]}
 )
-async def enq_batch(call: Call, body: bodies.EnqBatchBody) -> EnqueuedMany | NotKept:
+async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> EnqueuedMany | NotKept:
     """Enqueue several messages atomically.
 
     The batch is one log entry.
@@ -125,7 +128,7 @@ async def enq_batch(call: Call, body: bodies.EnqBatchBody) -> EnqueuedMany | Not
 
 
 async def _enqueue(
-    call: Call,
+    call: Call[QueueMachine],
     command: commands.Enqueue | commands.EnqueueBatch,
     messages: Sequence[bodies.NewMessage],
     done: type[Done],
@@ -136,17 +139,17 @@ async def _enqueue(
 
 
 def _replicate_new(
-    call: Call,
+    call: Call[QueueMachine],
     command: commands.Enqueue | commands.EnqueueBatch | commands.AckThen,
     messages: Sequence[bodies.NewMessage],
-) -> Coroutine[Any, Any, dict[str, Any]]:
+) -> Coroutine[Any, Any, SendResult]:
     for each in messages:
         if each.not_before is not None:
             return replicate_dated(call, command, messages)
     return call.replicate_at(call.node(), command)
 
 
-def _bounds(call: Call) -> bodies.Bounds:
+def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
     settings, queues = call.context.settings, store_of(call.node()).queues
     return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.context.environment.wall_us)
 
@@ -160,7 +163,9 @@ def _bounds(call: Call) -> bodies.Bounds:
     refuses=WRITE,
     example={"queue": "default", "wait": 5},
 )
-async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | NothingDelivered | NotKept:
+async def deq(
+    call: Call[QueueMachine], body: bodies.DeqBody
+) -> Delivered | DeliveredMany | NothingDelivered | NotKept:
     """Receive one message, or up to `max`, for `visibility` seconds.
 
     A message that is not acknowledged in that time is redelivered.
@@ -175,14 +180,12 @@ async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | N
     check(result)
     if "answer" in result:
         return msgspec.convert(result, NotKept)
-    messages = result.get("messages", [])
-    count_deliveries(call, body.queue, [message["delivery"] for message in messages])
-    replayed = {"replayed": True} if "replayed" in result else {}
-    return deliveries_of(messages, many=body.max > 1, **replayed)
+    count_deliveries(call, body.queue, [message["delivery"] for message in result.get("messages", ())])
+    return deliveries_of(result, many=body.max > 1)
 
 
 @queue.events("queue.consume", BY_STREAM, of={"message": Message}, refuses=WRITE, example={"queue": "jobs"})
-async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list[Event]]:
+async def consume_on(call: Call[QueueMachine], body: bodies.ConsumeBody) -> AsyncIterator[list[Event]]:
     """Subscribe to a queue and receive messages as they arrive.
 
     The client grants credit, which is the number of messages that it can accept. It has `visibility` seconds to
@@ -198,7 +201,7 @@ async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list
 
 
 @queue.answers("queue.pop", post("/queue/pop"), refuses=WRITE, example={"queue": "default"})
-async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
+async def pop(call: Call[QueueMachine], body: bodies.PopBody) -> Popped | Empty | NotKept:
     """Receive one message and acknowledge it in the same step.
 
     If the response does not reach the client, the message is lost. Only a retry with the same `Idempotency-Key` can
@@ -208,13 +211,19 @@ async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
     result = await consume(call, commands.Pop(body.queue, waits=body.wait > 0), body.wait)
     if "waiting" in result:
         return Empty()
-    if "item" in result:
-        count_deliveries(call, body.queue, [result["delivery"]])
-        result = {**result, "item": Raw(result["item"])}
-    return to_answer(result, Popped, Empty)
+    if "item" not in result:
+        return to_answer(result, Popped, Empty)
+    count_deliveries(call, body.queue, [result["delivery"]])
+    return Popped(
+        item=Raw(result["item"]),
+        msg_id=result["msg_id"],
+        delivery=result["delivery"],
+        queue=result["queue"],
+        replayed=result.get("replayed", UNSET),
+    )
 
 
-def _check_consumer(call: Call, body: bodies.DeqBody | bodies.ConsumeBody) -> None:
+def _check_consumer(call: Call[QueueMachine], body: bodies.DeqBody | bodies.ConsumeBody) -> None:
     check_queue_name(call, body.queue)
     if body.consumer is not None:
         check_name(body.consumer, "consumer", call.context.settings.name_bytes_max)
@@ -225,7 +234,7 @@ def _check_consumer(call: Call, body: bodies.DeqBody | bodies.ConsumeBody) -> No
 
 @queue.answers("queue.ack", post("/queue/ack"), refuses=WRITE, example=_ONE)
 async def ack(
-    call: Call, body: bodies.AckBody
+    call: Call[QueueMachine], body: bodies.AckBody
 ) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotKept:
     """Acknowledge one or several messages.
 
@@ -245,7 +254,9 @@ async def ack(
 
 
 @queue.answers("queue.ack_batch", post("/queue/ack_batch"), refuses=WRITE, example={"messages": ["17", _ONE]})
-async def ack_batch(call: Call, body: bodies.AckBatchBody) -> AcknowledgedMany | NotAllCurrent | NotKept:
+async def ack_batch(
+    call: Call[QueueMachine], body: bodies.AckBatchBody
+) -> AcknowledgedMany | NotAllCurrent | NotKept:
     """Acknowledge several messages.
 
     The batch is one log entry, but each message succeeds or fails separately.
@@ -254,7 +265,7 @@ async def ack_batch(call: Call, body: bodies.AckBatchBody) -> AcknowledgedMany |
 
 
 @queue.answers("queue.nack", post("/queue/nack"), refuses=WRITE, example=_ONE)
-async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
+async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
     """Requeue a message, immediately or after a `delay`.
 
     The message goes ahead of the other messages with the same priority.
@@ -263,7 +274,7 @@ async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | No
 
 
 @queue.answers("queue.extend", post("/queue/extend"), refuses=WRITE, example=_ONE | {"visibility": 60})
-async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
+async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
     """Extend the time to process a message, until `visibility` seconds from now.
 
     The request fails if the message was cancelled. `last_attempt` is ignored until all nodes support it.
@@ -278,19 +289,19 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
 
 
 @queue.answers("queue.reject", post("/queue/reject"), refuses=WRITE, example=_ONE)
-async def reject(call: Call, body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
+async def reject(call: Call[QueueMachine], body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
     """Turn a message into a dead letter immediately."""
     command = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
     return to_answer(await _tracked(call, command), Rejected, NotCurrent)
 
 
-def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
+def _reason_of(call: Call[QueueMachine], body: bodies.NackBody | bodies.RejectBody) -> str:
     """Returns the `reason` of the request. Returns "" if it has none, or if some node is too old for that field."""
     is_known = call.node().machine.version >= commands.Nack.FIELDS_SINCE["reason"]
     return body.reason if body.reason is not None and is_known else ""
 
 
-async def _tracked(call: Call, command: Any) -> dict[str, Any]:
+async def _tracked(call: Call[QueueMachine], command: DeliveryCommand) -> CommandResult:
     """Replicates an ack, nack, extend or reject. Then updates the connection's list of unacknowledged messages."""
     result = await call.replicate(command)
     update_unacked(call, command)
@@ -298,7 +309,7 @@ async def _tracked(call: Call, command: Any) -> dict[str, Any]:
 
 
 @queue.answers("queue.cancel", post("/queue/cancel"), refuses=WRITE, example={"msg_ids": ["17"]})
-async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
+async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled | NotKept:
     """Cancel messages that are ready, delayed or in flight.
 
     A message in flight stays with its consumer, but is not redelivered.
@@ -320,7 +331,7 @@ async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
     refuses=WRITE,
     example={"queue": "jobs", "max_deliveries": 5},
 )
-async def config(call: Call, body: ConfigBody) -> Configured | NotKept:
+async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | NotKept:
     """Change the settings of a queue.
 
     Omitted settings do not change. A lower TTL or dead-letter limit also applies to existing messages, and `removes`
@@ -329,15 +340,18 @@ async def config(call: Call, body: ConfigBody) -> Configured | NotKept:
     command = configure_of(body, store_of(call.node()).queues, call.context.settings.name_bytes_max)
     if body.dry_run:
         return Configured(removes=await preview(call, command) or UNSET)
-    result = await configure_audited(call, command, call.replicate, "queue.config", body)
-    return done_of(result, Configured)
+    result, removals = await configure_audited(call, command, call.replicate, "queue.config", body)
+    answer = done_of(result, Configured)
+    if isinstance(answer, Configured):
+        answer.removes = removals or UNSET
+    return answer
 
 
 # Queries
 
 
 @queue.answers("queue.stats", get("/queue/stats"), refuses=READ, example={"queue": "jobs"})
-async def stats(call: Call, body: bodies.StatsQuery) -> Stats:
+async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
     """Show the statistics of a queue.
 
     The response has message counts by state, sizes in bytes, counters and settings.
@@ -348,13 +362,13 @@ async def stats(call: Call, body: bodies.StatsQuery) -> Stats:
 
 
 @queue.answers("queue.list", get("/queue/list"), refuses=READ, example={"prefix": "jobs"})
-async def list_queues(call: Call, body: listing.ListQuery) -> Listed:
+async def list_queues(call: Call[QueueMachine], body: listing.ListQuery) -> Listed:
     """List the queues, sorted by name, by a message count or by the oldest message."""
     return await listing.page_of(call, body)
 
 
 @queue.answers("queue.peek", get("/queue/peek"), refuses=READ, example={"queue": "jobs", "state": "dead"})
-async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
+async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     """Show messages without delivering them.
 
     You can page through a state, search the payloads for a text, or look up one message by its id.
@@ -365,15 +379,15 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.environment.wall_ms()
     if body.msg_id is not None:
         found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
-        result = found or {"queue": body.queue, "state": None, "messages": [], "next": None}
-    else:
-        page = queries.peek(
-            machine.store, body.queue, body.state, body.limit, now_ms, after, body.contains, wall_ms=wall_ms
-        )
-        result = {"queue": body.queue, "state": body.state, **page}
-    return msgspec.convert({**result, "messages": with_raw_payloads(result["messages"])}, Peeked)
+        if found is None:
+            return Peeked(queue=body.queue, state=None, messages=[], next=None)
+        return Peeked(queue=found["queue"], state=found["state"], messages=peeked_of(found["messages"]), next=None)
+    page = queries.peek(
+        machine.store, body.queue, body.state, body.limit, now_ms, after, body.contains, wall_ms=wall_ms
+    )
+    return Peeked(queue=body.queue, state=body.state, messages=peeked_of(page["messages"]), next=page["next"])
 
 
-def check_queue_name(call: Call, name: str) -> None:
+def check_queue_name(call: Call[QueueMachine], name: str) -> None:
     """Validates the name without the stricter rules for new names, so that every existing queue stays usable."""
     check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)

@@ -12,6 +12,7 @@ from mufakat_server.services.base.api.call import Call
 
 from .bodies import message_id_of
 from .local.consuming import store_of
+from .replicated.machine import QueueMachine
 from .replicated.messages import IN_FLIGHT
 from .replicated.store import QueueStore
 
@@ -19,7 +20,7 @@ from .replicated.store import QueueStore
 Named = tuple[int, str | None]
 
 
-async def check_messages(call: Call, messages: Sequence[Named]) -> None:
+async def check_messages(call: Call[QueueMachine], messages: Sequence[Named]) -> None:
     """Raises a 403 `ApiError` if the request could affect a message in a queue outside the token's prefixes."""
     token = call.token
     if token is None or not token.is_limited:
@@ -44,7 +45,7 @@ def _is_allowed(store: QueueStore, prefixes: tuple[str, ...], message_id: int, r
     return receipt is not None and message_id_of(receipt) < store.next_receipt and not is_current
 
 
-async def check_move(call: Call, move_id: int) -> None:
+async def check_move(call: Call[QueueMachine], move_id: int) -> None:
     """Raises a 403 `ApiError` unless the move is known and its source queue has one of the token's prefixes."""
     token = call.token
     if token is not None and token.is_limited:

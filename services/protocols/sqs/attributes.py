@@ -6,7 +6,6 @@ non-SQS clients. Other attributes are stored as labels such as `sqs/DelaySeconds
 
 import json
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -101,19 +100,19 @@ def read_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
 def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
     """Returns the command that sets `attributes` (a result of `read_attributes`) on an existing queue. An empty value
     removes a policy attribute, such as `RedrivePolicy`. Raises `SqsError` for an invalid value."""
-    changes: dict[str, Any] = {}
+    dead_letter_queue = max_deliveries = visibility_ms = message_ttl_ms = None
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
             # Some tools send this with every update. It is only checked: the name's `.fifo` suffix decides the type.
             _check_queue_type(name, text)
         elif attribute == "RedrivePolicy":
-            changes |= redrive_settings(name, text, queues)
+            dead_letter_queue, max_deliveries = redrive_settings(name, text, queues)
         elif attribute == "VisibilityTimeout":
             # SQS allows 0 (redeliver immediately). Store it as 1 ms, because the queue needs a positive timeout.
-            changes["visibility_ms"] = _number(attribute, text) * 1_000 or 1
+            visibility_ms = _number(attribute, text) * 1_000 or 1
         elif attribute == "MessageRetentionPeriod":
-            changes["message_ttl_ms"] = _number(attribute, text) * 1_000
+            message_ttl_ms = _number(attribute, text) * 1_000
         elif attribute in NUMBERS:
             labels[attribute] = str(_number(attribute, text))
         elif attribute in CHOICES:
@@ -123,7 +122,10 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
     _check_throughput_limit(attributes, queues.get(name))
     labels |= _other_encryption(attributes)
     marked = tuple((LABEL_PREFIX + label, text) for label, text in labels.items())
-    return Configure(name, **changes, labels=marked, begins=False)
+    return Configure(
+        name, visibility_ms=visibility_ms, max_deliveries=max_deliveries, message_ttl_ms=message_ttl_ms,
+        dead_letter_queue=dead_letter_queue, labels=marked, begins=False,
+    )  # fmt: skip
 
 
 def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue],

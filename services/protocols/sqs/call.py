@@ -2,19 +2,23 @@
 
 import re
 from collections.abc import Coroutine
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from aiohttp import web
 from multidict import istr
 
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, ResultT
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.protocols.http.routes import HttpCall
 from mufakat_server.services.queue import GROUP
 
 from .errors import SqsError
+
+if TYPE_CHECKING:
+    # Ruff does not see the quoted name in the base class of `SqsCall`.
+    from mufakat_server.services.queue.replicated.machine import QueueMachine  # noqa: F401
 
 #: SDKs send the same invocation id with each retry of a call. The PHP SDK uses another header name.
 _INVOCATION, _INVOCATION_OF_PHP = istr("amz-sdk-invocation-id"), istr("aws-sdk-invocation-id")
@@ -31,7 +35,7 @@ _TRACE_TEXT = re.compile(r"[ -~]+")
 _SCHEME = istr("X-Forwarded-Proto")
 
 
-class SqsCall(HttpCall):
+class SqsCall(HttpCall["QueueMachine"]):
     """An SQS request. The SDK's invocation id is the idempotency key, so a retry does not enqueue a message twice."""
 
     __slots__ = ("fingerprinted", "is_unfinished", "key", "origin")
@@ -57,8 +61,8 @@ class SqsCall(HttpCall):
         return self.key
 
     def replicate_at(
-        self, node: Replica, command: Command, asked: Command | None = None, *, step: int = 0
-    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        self, node: Replica, command: Command[ResultT], asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, ResultT]:
         return super().replicate_at(node, command, self.fingerprinted or asked, step=step)
 
     @property

@@ -8,12 +8,13 @@ a node can tell that a handle has expired, even after another consumer has delet
 import asyncio
 import re
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import AckBatch, Cancel, Extend, Nack
+from mufakat_server.services.queue.replicated.results import DeliveryResult
 from mufakat_server.services.queue.replicated.state import Queue
 
 from . import shapes
@@ -40,7 +41,7 @@ class Handle(NamedTuple):
         return self.due_ms is not None and self.due_ms <= now_ms
 
 
-def handle_of(delivery: dict[str, Any], due_ms: int | None) -> str:
+def handle_of(delivery: DeliveryResult, due_ms: int | None) -> str:
     handle = f"{delivery['msg_id']}-{delivery['receipt']}"
     return handle if due_ms is None else f"{handle}-{due_ms}"
 
@@ -73,14 +74,14 @@ async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> lis
     # An idempotency key makes the nodes store the response, which takes memory. So use a key only if a handle may
     # expire before the SDK retries. Without the key, that retry would report "expired" for a successful delete.
     needs_key = any(each.is_overdue(now_ms + RETRY_MS) for each in handles)
-    answer = await (call.replicate(command) if needs_key else call.replicate_without_key(command))
-    check(answer)
+    batch = await (call.replicate(command) if needs_key else call.replicate_without_key(command))
+    check(batch)
     held = store_of(call.node()).messages
     if queue.name.endswith(FIFO):
         return [
             not result["ok"]
             and (result["reason"] == "stale_receipt" or handle.message_id in held or handle.is_overdue(now_ms))
-            for handle, result in zip(handles, answer["results"], strict=True)
+            for handle, result in zip(handles, batch["results"], strict=True)
         ]
     # The ack fails if the visibility timeout has expired. A standard queue still lets the consumer delete the
     # message, unless it was delivered again (then it has a new receipt). `Cancel` removes it without an ack.

@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 
 from mufakat_server.services.base.api.answers import check
-from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.queue.bodies import message_id_of
 from mufakat_server.services.queue.moves.commands import CancelMove, Move
 from mufakat_server.services.queue.moves.state import FailureReason, MoveRecord
@@ -13,6 +12,7 @@ from mufakat_server.services.queue.replicated.state import Queue
 from . import shapes
 from .addresses import arn_of, queue_of_arn
 from .batches import check_count
+from .call import SqsCall
 from .errors import SqsError
 
 PER_SECOND_MAX = 500
@@ -27,7 +27,7 @@ _FAILURE: dict[FailureReason, str] = {
 
 
 async def start_message_move_task(
-    call: Call, params: shapes.StartMessageMoveTask
+    call: SqsCall, params: shapes.StartMessageMoveTask
 ) -> shapes.StartMessageMoveTaskResult:
     """Starts a move. Without a destination, each message returns to the queue in which it became a dead letter."""
     per_second = params.max_number_of_messages_per_second
@@ -53,7 +53,7 @@ async def start_message_move_task(
 
 
 async def cancel_message_move_task(
-    call: Call, params: shapes.CancelMessageMoveTask
+    call: SqsCall, params: shapes.CancelMessageMoveTask
 ) -> shapes.CancelMessageMoveTaskResult:
     result = await call.replicate(CancelMove(message_id_of(params.task_handle)))
     check(result)
@@ -65,7 +65,7 @@ async def cancel_message_move_task(
 
 
 async def list_message_move_tasks(
-    call: Call, params: shapes.ListMessageMoveTasks
+    call: SqsCall, params: shapes.ListMessageMoveTasks
 ) -> shapes.ListMessageMoveTasksResult:
     """Lists tasks, newest first. Returns only one task unless MaxResults is higher."""
     check_count("MaxResults", params.max_results, RESULTS_MAX)

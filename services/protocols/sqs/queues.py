@@ -2,10 +2,10 @@
 
 import re
 from collections.abc import Sequence
-from typing import Any
 
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import check
+from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.local.retention import configure_audited
 from mufakat_server.services.queue.replicated.arrivals import FIFO
@@ -42,13 +42,13 @@ async def find_queue(call: SqsCall, url: str) -> Queue:
 
 async def read_queue(call: SqsCall, name: str) -> Queue:
     """Returns a queue by a linearizable read. Raises `SqsError` if the queue does not exist."""
-    queue: Queue | None = (await call.linearizable()).store.queues.get(name)
+    queue = (await call.linearizable()).store.queues.get(name)
     if queue is None:
         raise no_such_queue()
     return queue
 
 
-def check_queue_result(result: dict[str, Any]) -> None:
+def check_queue_result(result: CommandResult) -> None:
     """Checks the result of a command that needs an existing queue and does not create one.
 
     Raises:
@@ -178,7 +178,7 @@ async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes)
     old_s = number_of(queue, "DelaySeconds")
     attributes = read_attributes(params.attributes)
     command = configure_of(queue.name, attributes, store_of(call.node()).queues, call.now_s)
-    result = await configure_audited(call, command, call.replicate_without_key, "SetQueueAttributes", params)
+    result, _ = await configure_audited(call, command, call.replicate_without_key, "SetQueueAttributes", params)
     check_queue_result(result)
     new_s = int(params.attributes.get("DelaySeconds", old_s))
     # Amazon applies the new delay of a FIFO queue to the messages that are already in it.

@@ -7,7 +7,6 @@ nginx has no health checks, so only these regular responses let it distinguish a
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha256
-from typing import Any
 
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown
 from mufakat_server.services.base.api.answers import check
@@ -16,6 +15,7 @@ from mufakat_server.services.queue.local.metrics import count_deliveries
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Dequeue, Receive
 from mufakat_server.services.queue.replicated.dequeuing import nothing_for
+from mufakat_server.services.queue.replicated.results import DeliveryResult, DequeueResult
 
 from . import headers, shapes
 from .addresses import ACCOUNT, arn_of
@@ -74,7 +74,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     return shapes.ReceiveMessageResult(messages=messages or None)
 
 
-async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
+async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> DequeueResult:
     """Waits up to `wait_s` for messages. Behind nginx, waits only for one slice of that time."""
     waited_s = call.waited_s()
     left_s = max(0.0, wait_s - (waited_s or 0.0))
@@ -89,7 +89,7 @@ async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> dict[s
         return nothing_for(command)
 
 
-async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) -> dict[str, Any]:
+async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) -> DequeueResult:
     """Waits up to `wait_s` for messages. Retries after a leader failure, since an error makes Celery workers exit.
 
     A failed attempt may have dequeued messages. They are redelivered after their visibility timeout.
@@ -106,7 +106,7 @@ async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) 
 
 
 def _received(
-    call: SqsCall, delivery: dict[str, Any], due_ms: int | None, is_chosen: Callable[[str], bool], names: set[str]
+    call: SqsCall, delivery: DeliveryResult, due_ms: int | None, is_chosen: Callable[[str], bool], names: set[str]
 ) -> shapes.Message:
     """Converts a delivery. `is_chosen` selects its message attributes, and `names` its system attributes."""
     body = headers.text_of(delivery["payload"])
@@ -132,7 +132,7 @@ def _selector(wanted: Sequence[str]) -> Callable[[str], bool]:
     return lambda name: name in names or name.startswith(prefixes)
 
 
-def _system_attributes(call: SqsCall, delivery: dict[str, Any], noted: Mapping[str, str]) -> dict[str, str]:
+def _system_attributes(call: SqsCall, delivery: DeliveryResult, noted: Mapping[str, str]) -> dict[str, str]:
     """Returns the system attributes of a message. A missing SentTimestamp is computed from the message's age."""
     held = store_of(call.node()).messages.get(int(delivery["msg_id"]))
     now_ms = call.context.environment.wall_ms()

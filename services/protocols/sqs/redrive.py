@@ -39,10 +39,11 @@ def target_and_count(policy: Mapping[str, Any]) -> tuple[str | None, str]:
     return queue_of_arn(policy.get("deadLetterTargetArn")), digits
 
 
-def redrive_settings(name: str, text: str, queues: Mapping[str, Queue]) -> dict[str, Any]:
-    """Returns the settings for the RedrivePolicy of the queue `name`. Raises `SqsError` for an invalid policy."""
+def redrive_settings(name: str, text: str, queues: Mapping[str, Queue]) -> tuple[str, int]:
+    """Returns the `dead_letter_queue` and `max_deliveries` for the RedrivePolicy of the queue `name`. Raises
+    `SqsError` for an invalid policy."""
     if not text:
-        return {"dead_letter_queue": "", "max_deliveries": 0}
+        return "", 0
     invalid = partial(invalid_value, "RedrivePolicy", text)
     policy = policy_of(text)
     if policy is None:
@@ -62,7 +63,7 @@ def redrive_settings(name: str, text: str, queues: Mapping[str, Queue]) -> dict[
         raise invalid("Dead-letter queue must be same type of queue as the source..")
     if not _allows(target, name):
         raise invalid("The RedriveAllowPolicy of the dead-letter queue does not allow this source queue.")
-    return {"dead_letter_queue": target.name, "max_deliveries": int(digits)}
+    return target.name, int(digits)
 
 
 def check_allow_policy(text: str) -> None:

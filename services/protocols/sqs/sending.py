@@ -9,7 +9,7 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict
 
 import msgspec
 
@@ -38,12 +38,22 @@ CONTENT_BYTES_MAX = NUMBERS["MaximumMessageSize"][1]
 _NOT_FOR_QUEUE_TYPE = "The request include parameter that is not valid for this queue type."
 
 
+class SentFields(TypedDict, total=False):
+    """The fields that the responses of SendMessage and SendMessageBatch have for a message."""
+
+    message_id: str
+    md5_of_message_body: str
+    md5_of_message_attributes: str
+    md5_of_message_system_attributes: str
+    sequence_number: str
+
+
 class PreparedMessage(NamedTuple):
     fields: NewFields
     more: More  # the message group, the deduplication id and the headers
     #: A copy of `more` whose headers lack the send time and the HTTP trace header.
     fingerprint: More
-    result: dict[str, Any]
+    result: SentFields
 
 
 async def send_message(call: SqsCall, params: shapes.SendMessage) -> shapes.SendMessageResult:
@@ -73,16 +83,16 @@ async def send_message_batch(call: SqsCall, params: shapes.SendMessageBatch) -> 
     return shapes.SendMessageBatchResult(successful=successful, failed=failed)
 
 
-async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]) -> list[dict[str, Any]]:
+async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]) -> list[SentFields]:
     messages = tuple(each.fields for each in prepared)
     command = EnqueueBatch(messages, tuple(each.more for each in prepared), begins=False)
     fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in prepared))
-    answer = await call.replicate_at(call.node(), command, fingerprint)
-    check_queue_result(answer)
+    batch = await call.replicate_at(call.node(), command, fingerprint)
+    check_queue_result(batch)
     count_enqueued(call, len(prepared))
     results = []
-    for each, message_id in zip(prepared, answer["msg_ids"], strict=True):
-        result = each.result | {"message_id": uuid_of(call, message_id)}
+    for each, message_id in zip(prepared, batch["msg_ids"], strict=True):
+        result: SentFields = {**each.result, "message_id": uuid_of(call, message_id)}
         if name.endswith(FIFO):
             result["sequence_number"] = sequence_number(message_id)
         results.append(result)
@@ -141,7 +151,7 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
     }
     if dedup_id and label_of(queue, "DeduplicationScope") == "messageGroup":
         dedup_id = f"{group} {dedup_id}"
-    result: dict[str, Any] = {"md5_of_message_body": md5_of_text(body)}
+    result: SentFields = {"md5_of_message_body": md5_of_text(body)}
     if attributes:
         result["md5_of_message_attributes"] = md5_of_attributes(attributes)
     if system:

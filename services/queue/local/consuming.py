@@ -13,7 +13,7 @@ necessary. Such a delivery does not count towards `max_deliveries`. The node doe
 
 import asyncio
 from functools import partial
-from typing import Any
+from typing import TypedDict
 
 from msgspec.structs import replace
 
@@ -26,6 +26,8 @@ from mufakat_server.services.base.replicated.replica import Replica
 from ..replicated import queries
 from ..replicated.commands import Dequeue, GiveBack, Nack, Pop
 from ..replicated.dequeuing import nothing_for
+from ..replicated.machine import QueueMachine
+from ..replicated.results import DequeueResult
 from ..replicated.store import QueueStore
 from .waiting import Waiter, WaitLists
 
@@ -35,13 +37,17 @@ RECHECK_S = 1.0
 ATTEMPTS_MAX = 1_500
 
 
-def store_of(node: Replica) -> QueueStore:
+class ConsumerFields(TypedDict, total=False):
+    consumer: str
+    node: str
+
+
+def store_of(node: Replica[QueueMachine]) -> QueueStore:
     """Returns the queue store of a node. Do not cache the result: installing a snapshot replaces the store."""
-    store: QueueStore = node.machine.inner.store
-    return store
+    return node.machine.inner.store
 
 
-def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
+def consumer_args(call: Call[QueueMachine], consumer: str | None) -> ConsumerFields:
     """Returns the `Dequeue` fields that identify the consumer. Returns {} while an older node cannot read them."""
     name = consumer or call.asked_from
     if name is None or call.node().machine.version < Dequeue.FIELDS_SINCE["consumer"]:
@@ -49,7 +55,7 @@ def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
     return {"consumer": name, "node": call.context.node_id}
 
 
-async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str, Any]:
+async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: float) -> DequeueResult:
     """Runs `command` until it delivers a message or `wait_s` is over, and returns the last result.
 
     If no message arrives and `command.waits` is set, the result is `{"waiting": True}`. Raises the errors of `take`
@@ -66,7 +72,7 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
         return result
 
 
-async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
+async def take_if_ready(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
     """Like `take`, but avoids writing a log entry if a linearizable read shows that the queue is empty."""
     if not _may_find(call, command.queue):
         await call.linearizable()
@@ -75,13 +81,13 @@ async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     return await take(call, command)
 
 
-def _may_find(call: Call, queue: str) -> bool:
+def _may_find(call: Call[QueueMachine], queue: str) -> bool:
     """Returns True if a message is ready, or may become ready when overdue timers (such as delays) are processed."""
     node = call.node()
     return queries.may_have_ready(store_of(node), queue, node.cluster_time_ms())
 
 
-async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
+async def take(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
     """Proposes `command` until it delivers a message or no message is ready, and returns the result.
 
     Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
@@ -98,7 +104,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     raise refused("overloaded", "The queue is dropping expired messages; try again in a moment.")
 
 
-async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
+async def _find_nothing(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
     """Returns the result for an empty queue.
 
     A request with an idempotency key still needs a log entry, which stores the empty result or finds an earlier one.
@@ -108,7 +114,9 @@ async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
 
-async def wait_ready(call: Call, node: Replica, queue: str, waiter: Waiter, give_up: float) -> bool:
+async def wait_ready(
+    call: Call[QueueMachine], node: Replica[QueueMachine], queue: str, waiter: Waiter, give_up: float
+) -> bool:
     """Waits until a message may be ready. Returns False if the time is over or the client has disconnected."""
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
         if await waiter.wait_woken(min(left_s, RECHECK_S)):
@@ -126,7 +134,9 @@ async def wait_ready(call: Call, node: Replica, queue: str, waiter: Waiter, give
     return False
 
 
-async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None = None) -> dict[str, Any]:
+async def ask(
+    call: Call[QueueMachine], command: Dequeue | Pop, original: Dequeue | Pop | None = None
+) -> DequeueResult:
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
     if isinstance(command, Pop) or call.given_key is not None:
@@ -146,10 +156,10 @@ def unseen(delivery: tuple[int, str]) -> Nack:
 class UndeliveredMessages(Cancellations[tuple[int, str]]):
     """Requeues messages that were delivered in the log but never reached their client."""
 
-    def __init__(self, node: Replica, background: Background) -> None:
+    def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
         super().__init__(node, GiveBack, unseen, background)
 
-    def requeue(self, result: dict[str, Any]) -> None:
+    def requeue(self, result: DequeueResult) -> None:
         """Requeues the messages of a dequeue result."""
         for message in result.get("messages", ()):
             delivery = (int(message["msg_id"]), message["receipt"])

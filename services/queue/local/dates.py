@@ -7,7 +7,6 @@ command, which makes the messages ready. The dates are replicated, so a new lead
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -21,7 +20,9 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from ..bodies import NewMessage
 from ..replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
-from ..replicated.delays import DATES_TOPIC
+from ..replicated.events import DATES_TOPIC
+from ..replicated.machine import QueueMachine
+from ..replicated.results import SendResult
 from .consuming import store_of
 
 Send = Enqueue | EnqueueBatch | AckThen
@@ -34,7 +35,7 @@ REPEAT_MS_MAX = 86_400_000
 POLL_S = 0.5
 
 
-async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessage]) -> dict[str, Any]:
+async def replicate_dated(call: Call[QueueMachine], command: Send, messages: Sequence[NewMessage]) -> SendResult:
     """Replicates new messages, at least one with a date. The result has a `warning` if a date is in the past.
 
     The caller has converted each date in `command` to a delay from now. If all nodes run a release that can store
@@ -77,7 +78,7 @@ def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
     return replace(command, dates_ms=tuple(dates_ms))
 
 
-async def report_dates(context: NodeContext, node: Replica) -> None:
+async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> None:
     """Proposes a `ReachDate` whenever a date is reached and this node is the leader. Runs until the node stops."""
     changed = asyncio.Event()
     node.subscribe(DATES_TOPIC, lambda _: changed.set())

@@ -5,6 +5,7 @@ from itertools import islice
 from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replicated.machine import QueueMachine
 from ..replicated.queries import dead_letters
 from ..replicated.store import QueueStore
 
@@ -16,7 +17,7 @@ _COUNTERS = ("enqueued_per_s", "delivered_per_s", "acknowledged_per_s")
 
 
 class QueueHistory(ItemHistory):
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica[QueueMachine]) -> None:
         super().__init__(
             _GAUGES, _COUNTERS, self._measure, is_current=lambda: node.is_current,
             selected=lambda: islice(self._store.queues, QUEUES_RECORDED_MAX),
@@ -25,8 +26,7 @@ class QueueHistory(ItemHistory):
 
     @property
     def _store(self) -> QueueStore:
-        store: QueueStore = self._node.machine.inner.store
-        return store
+        return self._node.machine.inner.store
 
     def _measure(self, name: str) -> tuple[int, ...]:
         queue = self._store.queues.get(name)

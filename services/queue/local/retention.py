@@ -8,16 +8,17 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from heapq import heappop, heappush
 from math import inf
-from typing import Any
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from mufakat_server.common.shielding import shield
 from mufakat_server.services.base.api.audit import AuditEntry, result_of
 from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from ..answers import Removals
 from ..replicated.commands import Configure
+from ..replicated.machine import QueueMachine
 from ..replicated.messages import DEAD, IN_FLIGHT, Message
 from ..replicated.state import Queue, QueueSettings
 from ..replicated.store import QueueStore
@@ -80,25 +81,25 @@ class Reduction:
                 await asyncio.sleep(0)
 
 
-async def preview(call: Call, command: Configure) -> Removals:
+async def preview(call: Call[QueueMachine], command: Configure) -> Removals:
     """Returns what the command would remove now."""
     reduction = await _reduction_of(call, command)
     return Removals() if reduction is None else await reduction.removals()
 
 
 async def configure_audited(
-    call: Call,
+    call: Call[QueueMachine],
     command: Configure,
-    replicate: Callable[[Configure], Awaitable[dict[str, Any]]],
+    replicate: Callable[[Configure], Awaitable[CommandResult]],
     operation: str,
-    request: Any,
-) -> dict[str, Any]:
+    request: object,
+) -> tuple[CommandResult, Removals]:
     """Replicates the command. If it lowers a TTL or a dead-letter limit, writes `operation` and `request` to the
-    audit log. If that affects existing messages, adds `removes` to the result."""
+    audit log. Returns the result, and the effect on the existing messages."""
     await wait_old_deletes(call, command.queue)
     reduction = await _reduction_of(call, command)
     if reduction is None:
-        return await replicate(command)
+        return await replicate(command), Removals()
     entry = AuditEntry(call.token, call.asked_from, call.protocol, operation, request)
     try:
         result = await replicate(command)
@@ -108,10 +109,9 @@ async def configure_audited(
             call.context.background.start("audit settings", _audit(entry, reduction))
         raise
     if not result["ok"] or "replayed" in result:
-        return result
+        return result, Removals()
     # A client must not avoid the audit log by disconnecting during the count.
-    removals = await shield(call.context.background.start("audit settings", _audit(entry, reduction)))
-    return {**result, "removes": asdict(removals)} if removals else result
+    return result, await shield(call.context.background.start("audit settings", _audit(entry, reduction)))
 
 
 async def _audit(entry: AuditEntry, reduction: Reduction) -> Removals:
@@ -123,7 +123,7 @@ async def _audit(entry: AuditEntry, reduction: Reduction) -> Removals:
         entry.write()
 
 
-async def _reduction_of(call: Call, command: Configure) -> Reduction | None:
+async def _reduction_of(call: Call[QueueMachine], command: Configure) -> Reduction | None:
     """Returns None unless the command lowers a TTL or a dead-letter limit of an existing queue."""
     changes = {name: value for name in _SETTINGS if (value := getattr(command, name)) is not None}
     if not changes:

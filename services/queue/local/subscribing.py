@@ -10,13 +10,10 @@ crashes its consumer becomes a dead letter.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any
-
-import msgspec
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.system.runtime import Background
@@ -25,10 +22,12 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..answers import Message, with_raw_payloads
+from ..answers import Message, messages_of
 from ..replicated import queries
 from ..replicated.commands import Ack, AckBatch, AckThen, Dequeue, Extend, GiveBack, Nack, Reject
+from ..replicated.machine import QueueMachine
 from ..replicated.messages import IN_FLIGHT
+from ..replicated.results import DeliveryResult
 from .consuming import RECHECK_S, ask, consumer_args, store_of, unseen, wait_ready
 from .waiting import WaitLists
 
@@ -41,12 +40,14 @@ GRACE_SECONDS = 1.0
 
 #: Message id, receipt, and the end of the visibility timeout.
 Delivery = tuple[int, str, int]
+#: A command with which a consumer ends or extends deliveries.
+DeliveryCommand = Ack | AckBatch | AckThen | Nack | Extend | Reject
 
 
 class AbandonedDeliveries(Cancellations[Delivery]):
     """Requeues the unacknowledged messages of consumers that disconnected from this node."""
 
-    def __init__(self, node: Replica, background: Background) -> None:
+    def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
         super().__init__(node, self._give_back, lambda delivery: unseen(delivery[:2]), background)
         #: The deliveries of broken connections that are still in their grace period.
         self._in_grace_period: dict[Unacked, None] = {}
@@ -86,7 +87,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
 class Unacked:
     """The unacknowledged deliveries of all subscriptions of one connection, as far as this node knows."""
 
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica[QueueMachine]) -> None:
         self._node = node
         #: Maps a message id to its receipt and the end of its visibility timeout.
         self._unacked: dict[int, tuple[str, int]] = {}
@@ -95,10 +96,11 @@ class Unacked:
     def __len__(self) -> int:
         return len(self._unacked)
 
-    def add(self, messages: list[dict[str, Any]]) -> None:
-        ids = [int(each["msg_id"]) for each in messages]
-        self._unacked.update(zip(ids, ((each["receipt"], 0) for each in messages), strict=True))
-        self.refresh(ids)
+    def add(self, receipts: Mapping[int, str]) -> None:
+        """Adds deliveries. `receipts` maps the id of each message to its receipt."""
+        for message_id, receipt in receipts.items():
+            self._unacked[message_id] = receipt, 0
+        self.refresh(receipts)
 
     def refresh(self, message_ids: Iterable[int]) -> None:
         """Rereads these deliveries from the state machine, after an ack, nack or extend on this connection."""
@@ -136,7 +138,7 @@ class Unacked:
         return message.due_ms
 
 
-def update_unacked(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Reject) -> None:
+def update_unacked(call: Call[QueueMachine], command: DeliveryCommand) -> None:
     """Updates the connection's `Unacked` after the client has acked, nacked, rejected or extended messages."""
     unacked = call.connection_state.get(Unacked)
     if unacked is None:
@@ -147,15 +149,15 @@ def update_unacked(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend
         unacked.refresh((command.msg_id,))
 
 
-def attach_delivery(call: Call, command: Extend) -> None:
+def attach_delivery(call: Call[QueueMachine], command: Extend) -> None:
     """Attaches an existing delivery to this connection, so that the message is requeued if the connection breaks."""
     if call.stays_connected and command.receipt is not None:
         unacked = unacked_of(call)
         if len(unacked) < UNACKED_MAX:
-            unacked.add([{"msg_id": command.msg_id, "receipt": command.receipt}])
+            unacked.add({command.msg_id: command.receipt})
 
 
-def unacked_of(call: Call) -> Unacked:
+def unacked_of(call: Call[QueueMachine]) -> Unacked:
     """Returns the deliveries of the caller's connection. All subscriptions of a connection share this object."""
     unacked = call.connection_state.get(Unacked)
     if unacked is None:
@@ -166,7 +168,7 @@ def unacked_of(call: Call) -> Unacked:
 
 
 async def subscribe(
-    call: Call, queue: str, visibility_ms: int, consumer: str | None
+    call: Call[QueueMachine], queue: str, visibility_ms: int, consumer: str | None
 ) -> AsyncGenerator[list[Message], None]:
     """Yields batches of messages until the caller disconnects or cancels the subscription.
 
@@ -180,7 +182,7 @@ async def subscribe(
         credit = await call.wait_credit()
         count = min(credit, await unacked.wait_for_space(), PUSH_BATCH_MAX)
         with call.context.parts[WaitLists].waiter_in(queue) as waiter:
-            messages: list[dict[str, Any]] = []
+            messages: list[DeliveryResult] = []
             while not messages:
                 # A stale local read is safe: if this node applies a new message later, it wakes the waiter.
                 is_ready = queries.has_ready(store_of(node), queue)
@@ -188,14 +190,14 @@ async def subscribe(
                     return
                 command = Dequeue(queue, count, visibility_ms, waits=True, **consumer_args(call, consumer))
                 messages = await _take(call, command, unacked)
-        yield msgspec.convert(with_raw_payloads(messages), list[Message])
+        yield messages_of(messages)
 
 
-async def _take(call: Call, command: Dequeue, unacked: Unacked) -> list[dict[str, Any]]:
+async def _take(call: Call[QueueMachine], command: Dequeue, unacked: Unacked) -> list[DeliveryResult]:
     result = await ask(call, command)
     check(result)
-    messages: list[dict[str, Any]] = result.get("messages", [])
-    unacked.add(messages)
+    messages = result.get("messages", [])
+    unacked.add({int(each["msg_id"]): each["receipt"] for each in messages})
     # A disconnect now requeues the messages through `unacked`. Remove the request's own requeue callback.
     call.undo = None
     return messages

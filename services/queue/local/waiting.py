@@ -19,6 +19,8 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
+from ..replicated.events import READY_TOPIC_PREFIX, ReadyEvent
+
 #: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
 
@@ -73,9 +75,9 @@ class WaitList:
         #: Sequence numbers of the sleeping consumers.
         self.asleep: SortedSet[int] = SortedSet()
         self._last_number = 0
-        self._unsubscribe = node.subscribe("queue:" + queue, self.wake)
+        self._unsubscribe = node.subscribe(READY_TOPIC_PREFIX + queue, self.wake)
 
-    def wake(self, count: int) -> None:
+    def wake(self, count: ReadyEvent) -> None:
         """Wakes one consumer for each of `count` ready messages."""
         for _ in range(count):
             number = self.asleep.first()

@@ -10,22 +10,22 @@ A move waits for a message group that is blocked by a message in flight. It can 
 priority. So it also moves a newer message, if that has got ahead of a message in its scope (see `scope`).
 """
 
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from ..replicated.capacity import Capacity, quota
 from ..replicated.messages import NO_DETAILS, Details, Message
 from ..replicated.state import Lane, Queue
 from ..replicated.store import REQUEUE_SINCE, QueueStore
 from .commands import CancelMove, Move, MoveOn, Step
+from .results import CancelMoveResult, MoveResult
 from .scope import MoveScope
 from .state import MOVES_MAX, FailureReason, MoveRecord
 
-Answer = dict[str, Any]
 #: `(lane, id, message)`. A lane lists the ready ids of one priority.
 Head = tuple[Lane, int, Message]
 
@@ -33,18 +33,18 @@ Head = tuple[Lane, int, Message]
 SCOPE_SINCE = 9
 
 
-def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> Answer:
+def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> MoveResult:
     """Starts a move, unless a move from the same queue is running. Creates the target queue if necessary."""
     moves = store.moves
     newest = next(iter(moves.of(command.queue)), None)
     if newest is not None and newest.state == "running":
         return {"ok": False, "reason": "under_way", "move_id": str(newest.id)}
     if moves.is_full:
-        return quota(f"the group carries out at most {MOVES_MAX} moves at one time; wait for one, or cancel it")
+        return {**quota(f"the group carries out at most {MOVES_MAX} moves at one time; wait for one, or cancel it")}
     if command.to:
         error = capacity.check({command.to: (0, 0)})
         if error is not None:
-            return error
+            return {**error}
         store.queue(command.to)
     queue = store.queues.get(command.queue)
     count = 0 if queue is None else queue.ready
@@ -56,7 +56,7 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
     return {"ok": True, "move_id": str(begun.id), "count": count}
 
 
-def cancel_move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: CancelMove) -> Answer:
+def cancel_move(store: QueueStore, command: CancelMove) -> CancelMoveResult:
     before = store.moves.get(command.move_id)
     if before is None:
         return {"ok": False, "reason": "not_found"}
@@ -66,7 +66,7 @@ def cancel_move(store: QueueStore, capacity: Capacity, context: ApplyContext, co
     return {"ok": True, "moved": before.moved}
 
 
-def move_on(store: QueueStore, capacity: Capacity, context: ApplyContext, command: MoveOn) -> Answer:
+def move_on(store: QueueStore, context: ApplyContext, command: MoveOn) -> CommandResult:
     for row in command.steps:
         step = Step(*row)
         before = store.moves.get(step.move_id)
@@ -183,10 +183,3 @@ def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""
     return Details(details.group, dedup_id, headers=details.headers, source=source)
-
-
-HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
-    Move: move,
-    MoveOn: move_on,
-    CancelMove: cancel_move,
-}

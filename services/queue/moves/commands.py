@@ -1,11 +1,13 @@
 """Log commands that move messages between queues. The format rules in `services.queue.replicated.commands` apply."""
 
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, CommandResult
+
+from .results import CancelMoveResult, MoveResult
 
 
-class Move(Command[Any], frozen=True):
+class Move(Command[MoveResult], frozen=True):
     """Starts a *move* of the messages that are ready now. The leader then proposes a command for each batch."""
 
     OP: ClassVar[str] = "move"
@@ -29,7 +31,7 @@ class Step(NamedTuple):
     count_max: int
 
 
-class MoveOn(Command[Any], frozen=True):
+class MoveOn(Command[CommandResult], frozen=True):
     """Runs one step for each of several moves."""
 
     OP: ClassVar[str] = "move_on"
@@ -37,7 +39,7 @@ class MoveOn(Command[Any], frozen=True):
     steps: tuple[Step, ...]
 
 
-class CancelMove(Command[Any], frozen=True):
+class CancelMove(Command[CancelMoveResult], frozen=True):
     """Stops a move. Messages that were already moved stay in the target queue."""
 
     OP: ClassVar[str] = "cancel_move"

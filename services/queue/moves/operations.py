@@ -10,6 +10,7 @@ from mufakat_server.services.base.api.operation import get, post
 from ..bodies import message_id_of
 from ..local.consuming import store_of
 from ..operations import check_queue_name
+from ..replicated.machine import QueueMachine
 from ..replicated.store import QueueStore
 from ..schedules.due_times import moment_of
 from ..schedules.operations import queue as queue
@@ -23,7 +24,7 @@ _BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
 
 
 @queue.answers("queue.move", post("/queue/move"), refuses=WRITE, right="admin", example=_BACK)
-async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
+async def move(call: Call[QueueMachine], body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
     """Start moving the ready messages of a queue to another queue.
 
     The move runs in the background. It waits for blocked message groups. Later messages are moved only if they
@@ -35,7 +36,7 @@ async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotK
 
 
 @queue.answers("queue.moves", get("/queue/moves"), refuses=READ, example={"queue": "letters"})
-async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
+async def moves(call: Call[QueueMachine], body: bodies.MovesQuery) -> Moves:
     """List the recent moves from a queue, with their progress."""
     check_queue_name(call, body.queue)
     machine = await call.linearizable()
@@ -45,7 +46,7 @@ async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
 @queue.answers(
     "queue.cancel_move", post("/queue/cancel_move"), refuses=WRITE, right="admin", example={"move_id": "3"}
 )
-async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
+async def cancel_move(call: Call[QueueMachine], body: bodies.CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
     """Cancel a move.
 
     Messages that were already moved stay in the target queue.

@@ -14,6 +14,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
+from ..replicated.machine import QueueMachine
 from ..replicated.store import QueueStore
 from .apply import is_blocked
 from .commands import MoveOn, Step
@@ -27,7 +28,7 @@ STEP_S = 0.1
 POLL_S = 0.5
 
 
-async def carry_out_moves(context: NodeContext, node: Replica) -> None:
+async def carry_out_moves(context: NodeContext, node: Replica[QueueMachine]) -> None:
     """Proposes steps while this node is the leader. Runs until the node stops."""
     pace = RateLimiter()
     clock = asyncio.get_running_loop().time

@@ -7,7 +7,6 @@ A `dedup_id` is *reserved* for a time window or, with `until_done`, for as long 
 
 from collections.abc import Sequence
 from itertools import groupby
-from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 
@@ -15,9 +14,8 @@ from .capacity import Capacity
 from .commands import More, NewFields
 from .limits import MESSAGE_OVERHEAD_BYTES
 from .messages import Details, new_message
+from .results import EnqueueBatchResult, ErrorResult
 from .store import QueueStore
-
-Answer = dict[str, Any]
 
 #: A `More` tuple has a message's optional fields: `(group, dedup_id, until_done, headers)`. In `PLAIN` all are empty.
 PLAIN: More = ("", "", False, b"")
@@ -42,7 +40,7 @@ class NewMessages:
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([dedup_id for _, dedup_id, _, _ in more])
 
-    def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> Answer | None:
+    def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> ErrorResult | None:
         """Returns an error result if the messages do not fit. `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
         window_ids: dict[str, list[str]] = {}
@@ -66,7 +64,7 @@ class NewMessages:
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
         return capacity.check(wanted) or capacity.check_dedup_ids(window_ids, self._version)
 
-    def enqueue(self, store: QueueStore, context: ApplyContext) -> Answer:
+    def enqueue(self, store: QueueStore, context: ApplyContext) -> EnqueueBatchResult:
         """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""
         context.spend(len(self._messages))
         if not self._has_dedup_ids:
@@ -75,7 +73,9 @@ class NewMessages:
         ids = iter(self._add(store, context, [index for index, first in enumerate(firsts) if first is None]))
         msg_ids = [next(ids) if first is None else str(first) for first in firsts]
         duplicates = [str(first) for first in firsts if first is not None]
-        return {"ok": True, "msg_ids": msg_ids, **({"duplicates": duplicates} if duplicates else {})}
+        if duplicates:
+            return {"ok": True, "msg_ids": msg_ids, "duplicates": duplicates}
+        return {"ok": True, "msg_ids": msg_ids}
 
     def _add(self, store: QueueStore, context: ApplyContext, indexes: Sequence[int]) -> list[str]:
         """Adds the messages at these indexes and returns their ids. Batches consecutive messages of one queue."""

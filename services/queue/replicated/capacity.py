@@ -7,7 +7,6 @@ fill a queue with dead letters, and it would reject new messages until an operat
 
 from collections.abc import Iterable, Mapping
 from itertools import chain
-from typing import Any
 
 from mufakat_server.services.base.replicated.limits import Limits
 
@@ -21,6 +20,7 @@ from .limits import (
     SQS_IN_FLIGHT_DEFAULT,
     TEXT_IDS_BYTES_MAX,
 )
+from .results import ErrorResult, Limit
 from .state import Labels, Queue, labels_bytes
 from .store import QueueStore
 
@@ -37,7 +37,7 @@ class Capacity:
         """The size limit for all dead letters. They never take more than half of `bytes_max`."""
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
-    def check(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
+    def check(self, wanted: Mapping[str, tuple[int, int]]) -> ErrorResult | None:
         """Checks the space for `wanted`: `{queue name: (added messages, added bytes)}`. Numbers may be negative."""
         store = self._store
         error = self.check_queues(wanted)
@@ -51,7 +51,7 @@ class Capacity:
                 error = self._full_error(queue, limit)
         return error
 
-    def check_one(self, name: str, size: int) -> dict[str, Any] | None:
+    def check_one(self, name: str, size: int) -> ErrorResult | None:
         """Checks the space for one message with `size` bytes of payload."""
         queue = self._store.queues.get(name)
         if queue is None:
@@ -61,7 +61,7 @@ class Capacity:
             error = self._full_error(queue, limit)
         return error
 
-    def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> dict[str, Any] | None:
+    def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> ErrorResult | None:
         """Checks the space for new deduplication ids, by queue name. They are stored until `dedup_window` ends."""
         if not ids:
             return None
@@ -77,13 +77,13 @@ class Capacity:
             total += growth
         return self._window_error("all queues", "dedup_bytes_max") if total > self._limit["dedup_bytes_max"] else None
 
-    def _window_error(self, owner: str, limit: str) -> dict[str, Any]:
+    def _window_error(self, owner: str, limit: str) -> ErrorResult:
         return quota(
             f"the deduplication ids of {owner} take at most {self._limit[limit]} bytes; retry later, shorten "
             f"`dedup_window` with /queue/config, or raise `{limit}` with /admin/limits"
         )
 
-    def _check_text_ids(self, ids: Iterable[str]) -> dict[str, Any] | None:
+    def _check_text_ids(self, ids: Iterable[str]) -> ErrorResult | None:
         if self._store.dedup_bytes + sum(map(text_id_bytes, ids)) <= TEXT_IDS_BYTES_MAX:
             return None
         return quota(
@@ -91,7 +91,7 @@ class Capacity:
             "`dedup_window` of their queues with /queue/config, or take ids until the messages are done"
         )
 
-    def check_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
+    def check_labels(self, before: Labels, after: Labels) -> ErrorResult | None:
         size = labels_bytes(after)
         grown = size - labels_bytes(before)
         if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:
@@ -106,7 +106,7 @@ class Capacity:
             )
         return None
 
-    def _check_total(self, count: int, size: int) -> dict[str, Any] | None:
+    def _check_total(self, count: int, size: int) -> ErrorResult | None:
         """Checks `bytes_max` of the Raft group for `count` more messages with `size` bytes of payload."""
         if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
             return None
@@ -115,8 +115,8 @@ class Capacity:
             "are dead letters now; consume or purge some, or raise `bytes_max` with /admin/limits"
         )
 
-    def _full_error(self, queue: Queue, limit: str) -> dict[str, Any]:
-        """Returns the error result for a full queue. `limit` is "max_messages" or "max_bytes"."""
+    def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:
+        """Returns the error result for a full queue."""
         if limit == "max_messages":
             return quota(
                 f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "
@@ -128,7 +128,7 @@ class Capacity:
             "with /queue/config"
         )
 
-    def check_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
+    def check_queues(self, names: Iterable[str]) -> ErrorResult | None:
         """Checks that the missing queues among `names` can be created."""
         queues = self._store.queues
         new = [name for name in names if name not in queues]
@@ -146,9 +146,9 @@ class Capacity:
         return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
 
 
-def too_many_in_flight(queue: Queue) -> dict[str, Any]:
+def too_many_in_flight(queue: Queue) -> ErrorResult:
     return quota(f"{len(queue.in_flight)} messages of this queue are with consumers; acknowledge some first")
 
 
-def quota(detail: str) -> dict[str, Any]:
+def quota(detail: str) -> ErrorResult:
     return {"ok": False, "reason": "quota", "detail": detail}

@@ -11,7 +11,18 @@ never parsed. A receipt identifies one delivery of a message; None means the cur
 
 from typing import Any, ClassVar
 
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, CommandResult
+
+from .results import (
+    AckBatchResult,
+    CancelResult,
+    DequeueResult,
+    EnqueueBatchResult,
+    EnqueueResult,
+    ExtendResult,
+    NackResult,
+    SweepResult,
+)
 
 #: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Duplicates (same `dedup_id`) are
 #: dropped for a time that the queue sets. With `until_done`, they are dropped until this message is removed or dead.
@@ -21,7 +32,7 @@ More = tuple[str, str, bool, bytes]
 NewFields = tuple[str, bytes, int, int, int]
 
 
-class Enqueue(Command[Any], frozen=True):
+class Enqueue(Command[EnqueueResult], frozen=True):
     """Enqueues one message. Creates the queue if necessary."""
 
     OP: ClassVar[str] = "enq"
@@ -44,7 +55,7 @@ class Enqueue(Command[Any], frozen=True):
     date_ms: int = 0
 
 
-class EnqueueBatch(Command[Any], frozen=True):
+class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
     """Enqueues several messages atomically."""
 
     OP: ClassVar[str] = "enq_batch"
@@ -59,7 +70,7 @@ class EnqueueBatch(Command[Any], frozen=True):
     dates_ms: tuple[int, ...] = ()
 
 
-class ReachDate(Command[Any], frozen=True):
+class ReachDate(Command[CommandResult], frozen=True):
     """Reports the leader's wall clock. A limited number of messages whose `date_ms` has passed become ready.
 
     The state machine does not remember this time, so a wrong clock cannot make later messages ready too early.
@@ -71,7 +82,7 @@ class ReachDate(Command[Any], frozen=True):
     wall_ms: int
 
 
-class Dequeue(Command[Any], frozen=True):
+class Dequeue(Command[DequeueResult], frozen=True):
     """Delivers up to `max` messages. Each stays hidden until an ack, a nack or the end of `visibility_ms`."""
 
     OP: ClassVar[str] = "deq"
@@ -99,7 +110,7 @@ class Receive(Dequeue, frozen=True):
     SINCE: ClassVar[int] = 8
 
 
-class Pop(Command[Any], frozen=True):
+class Pop(Command[DequeueResult], frozen=True):
     """Delivers one message and acknowledges it in the same step."""
 
     OP: ClassVar[str] = "pop"
@@ -108,7 +119,7 @@ class Pop(Command[Any], frozen=True):
     waits: bool = False
 
 
-class Ack(Command[Any], frozen=True):
+class Ack(Command[CommandResult], frozen=True):
     """Acknowledges a message, which removes it."""
 
     OP: ClassVar[str] = "ack"
@@ -116,7 +127,7 @@ class Ack(Command[Any], frozen=True):
     receipt: str | None = None
 
 
-class AckBatch(Command[Any], frozen=True):
+class AckBatch(Command[AckBatchResult], frozen=True):
     """Acknowledges several messages. Each succeeds or fails separately."""
 
     OP: ClassVar[str] = "ack_batch"
@@ -124,7 +135,7 @@ class AckBatch(Command[Any], frozen=True):
     messages: tuple[tuple[int, str | None], ...]
 
 
-class AckThen(Command[Any], frozen=True):
+class AckThen(Command[EnqueueBatchResult], frozen=True):
     """Acknowledges a message and enqueues follow-up messages atomically."""
 
     OP: ClassVar[str] = "ack_then"
@@ -139,7 +150,7 @@ class AckThen(Command[Any], frozen=True):
     dates_ms: tuple[int, ...] = ()
 
 
-class Nack(Command[Any], frozen=True):
+class Nack(Command[NackResult], frozen=True):
     """Requeues a message at the front after `delay_ms`. If that is 0, the queue's retry backoff sets the delay."""
 
     OP: ClassVar[str] = "nack"
@@ -154,7 +165,7 @@ class Nack(Command[Any], frozen=True):
     reason: str = ""
 
 
-class GiveBack(Command[Any], frozen=True):
+class GiveBack(Command[CommandResult], frozen=True):
     """Requeues the messages of disconnected consumers. With `seen`, the deliveries count towards `max_deliveries`."""
 
     OP: ClassVar[str] = "give_back"
@@ -169,7 +180,7 @@ class GiveBack(Command[Any], frozen=True):
     due_ms: tuple[int, ...] = ()
 
 
-class Extend(Command[Any], frozen=True):
+class Extend(Command[ExtendResult], frozen=True):
     """Keeps a message in flight until `visibility_ms` from now."""
 
     OP: ClassVar[str] = "extend"
@@ -182,7 +193,7 @@ class Extend(Command[Any], frozen=True):
     last_attempt: bool | None = None
 
 
-class Reject(Command[Any], frozen=True):
+class Reject(Command[CommandResult], frozen=True):
     """Turns an in-flight message into a dead letter immediately."""
 
     OP: ClassVar[str] = "reject"
@@ -193,7 +204,7 @@ class Reject(Command[Any], frozen=True):
     reason: str = ""
 
 
-class Cancel(Command[Any], frozen=True):
+class Cancel(Command[CancelResult], frozen=True):
     """Cancels messages. A message in flight is removed when its delivery ends."""
 
     OP: ClassVar[str] = "cancel"
@@ -201,7 +212,7 @@ class Cancel(Command[Any], frozen=True):
     msg_ids: tuple[int, ...]
 
 
-class Configure(Command[Any], frozen=True):
+class Configure(Command[CommandResult], frozen=True):
     """Changes the settings of a queue, and creates the queue if necessary. None leaves a setting unchanged."""
 
     OP: ClassVar[str] = "config"
@@ -233,7 +244,7 @@ class Configure(Command[Any], frozen=True):
     begins: bool | None = None
 
 
-class ChangeDelay(Command[Any], frozen=True):
+class ChangeDelay(Command[SweepResult], frozen=True):
     """Changes the delay of a queue's messages from `old_ms` to `new_ms`, measured from when each was enqueued.
 
     One log entry checks a limited number of messages, so a large queue needs several entries.
@@ -249,7 +260,7 @@ class ChangeDelay(Command[Any], frozen=True):
     after_id: int = 0
 
 
-class Redrive(Command[Any], frozen=True):
+class Redrive(Command[SweepResult], frozen=True):
     """Requeues a limited number of dead letters as if they were new messages."""
 
     OP: ClassVar[str] = "redrive"
@@ -264,7 +275,7 @@ class Redrive(Command[Any], frozen=True):
     after_id: int = 0
 
 
-class Purge(Command[Any], frozen=True):
+class Purge(Command[SweepResult], frozen=True):
     """Removes a limited number of messages in the given states from a queue."""
 
     OP: ClassVar[str] = "purge"
@@ -278,7 +289,7 @@ class Purge(Command[Any], frozen=True):
     after_id: int = 0
 
 
-class Delete(Command[Any], frozen=True):
+class Delete(Command[SweepResult], frozen=True):
     """Removes messages like `Purge`. The entry that empties the queue also deletes it, with settings and counters.
 
     As the step of a sweep with a scope, the first entry deletes the queue (see `sweeps.scope`).

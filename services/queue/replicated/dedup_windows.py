@@ -4,7 +4,6 @@ An id is stored as a hash. Entries before log version `HASHED_IDS_SINCE` store i
 snapshots contain the text. After an upgrade, those ids stay until their window ends.
 """
 
-from typing import Any
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.compact_table import CompactTable
@@ -71,7 +70,7 @@ class DedupWindow:
             removed += 1
         return removed + self.hashed.remove_until(time_ms, count_max - removed)
 
-    def clear(self) -> list[Any]:
+    def clear(self) -> list[object]:
         """Removes all reservations. Returns the old data in small parts, for the caller to free gradually."""
         self.hashed, self.text_bytes = CompactTable(), 0
         return [*self._by_text.take_parts(), *self.texts.take_parts()]

@@ -5,23 +5,18 @@ instead have a *date* (`not_before`), a wall clock time that an outage must not 
 wall clock, so the leader watches the dates and proposes `ReachDate` (`services.queue.local.dates`).
 """
 
-from collections.abc import Callable
 from itertools import islice, takewhile
-from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from . import leftovers, life_cycle
-from .capacity import Capacity
 from .commands import ChangeDelay, NewFields, ReachDate
+from .events import DATES_TOPIC
 from .limits import DUE_ALONE_MAX
 from .messages import DATED_MS, DELAYED
+from .results import SweepResult
 from .store import QueueStore
-
-Answer = dict[str, Any]
-
-#: This event makes the leader look up the earliest date again. It is emitted when dates are added or reached.
-DATES_TOPIC = "queue.dates"
 
 
 def with_dates(
@@ -36,7 +31,7 @@ def with_dates(
     ])  # fmt: skip
 
 
-def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ReachDate) -> Answer:
+def reach_date(store: QueueStore, context: ApplyContext, command: ReachDate) -> CommandResult:
     """Ends the delay of the messages that have reached their date, ordered by date and then by id."""
     due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
     for _, message_id in due:
@@ -51,7 +46,7 @@ def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, com
     return {"ok": True}
 
 
-def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ChangeDelay) -> Answer:
+def change_delay(store: QueueStore, context: ApplyContext, command: ChangeDelay) -> SweepResult:
     """Changes the delay of one batch of messages. If the result has `"more": True`, the caller proposes the command
     again, with the `before_id` and `after_id` of the result."""
     queue = store.queues.get(command.queue)
@@ -74,9 +69,3 @@ def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, c
     context.spend(len(ids))
     more = len(ids) == DUE_ALONE_MAX
     return {"ok": True, "changed": changed, "more": more, "before_id": before_id, "after_id": ids[-1] if ids else 0}
-
-
-HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
-    ChangeDelay: change_delay,
-    ReachDate: reach_date,
-}

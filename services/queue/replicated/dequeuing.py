@@ -11,7 +11,6 @@
 """
 
 from collections import deque
-from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
 
@@ -20,10 +19,9 @@ from .capacity import Capacity, too_many_in_flight
 from .commands import Dequeue, Pop, Receive
 from .limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
 from .messages import IN_FLIGHT, READY, SUSPECT_UNANSWERED, Consumer, Message
+from .results import DeliveryResult, DequeueResult
 from .state import Queue
 from .store import QueueStore
-
-Answer = dict[str, Any]
 
 #: From this log version on, a queue records when each of its deliveries started.
 RUNNING_SINCE = 11
@@ -34,7 +32,7 @@ class Dequeuer:
         self._store = store
         self._capacity = capacity
 
-    def dequeue(self, context: ApplyContext, command: Dequeue) -> Answer:
+    def dequeue(self, context: ApplyContext, command: Dequeue) -> DequeueResult:
         """Applies a `Dequeue` or a `Receive`."""
         store, is_sqs = self._store, type(command) is Receive
         queue = store.queues.get(command.queue)
@@ -43,10 +41,10 @@ class Dequeuer:
         free_slots = self._capacity.free_in_flight(queue, is_sqs)
         if free_slots <= 0:
             error = too_many_in_flight(queue)
-            return {**error, "waiting": True} if is_sqs and command.waits else error
+            return {**error, "waiting": True} if is_sqs and command.waits else {**error}
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
-        messages: list[Answer] = []
+        messages: list[DeliveryResult] = []
         #: The message groups that are already in this batch and may add more messages to it (only with `several`).
         groups: deque[str] = deque()
         size = 0
@@ -74,8 +72,9 @@ class Dequeuer:
         return {"messages": messages}
 
     def renew(
-        self, context: ApplyContext, command: Receive, kept: Answer, current: list[tuple[Answer, Message]]
-    ) -> bool:
+        self, context: ApplyContext, command: Receive, kept: DequeueResult,
+        current: list[tuple[DeliveryResult, Message]],
+    ) -> bool:  # fmt: skip
         """Restarts the visibility timeouts for a retried `Receive`. `kept` is the result of the first attempt.
         `current` has `(delivery, message)` for each of its messages that is still in flight.
 
@@ -109,7 +108,7 @@ class Dequeuer:
 
     def _deliver(
         self, queue: Queue, message_id: int, message: Message, due_ms: int, consumer: Consumer | None, wall_ms: int
-    ) -> Answer:
+    ) -> DeliveryResult:
         receipt = self._store.next_receipt
         self._store.next_receipt = receipt + 1
         delivered = message.moved(IN_FLIGHT, due_ms, receipt, message.deliveries + 1, consumer)
@@ -119,7 +118,7 @@ class Dequeuer:
         queue.counters.delivered += 1
         if delivered.deliveries > 1:
             queue.counters.redelivered += 1
-        result = {
+        result: DeliveryResult = {
             "msg_id": str(message_id),
             "payload": b"",
             "receipt": str(receipt),
@@ -128,7 +127,7 @@ class Dequeuer:
         }
         return with_content(result, message)
 
-    def pop(self, context: ApplyContext, command: Pop) -> Answer:
+    def pop(self, context: ApplyContext, command: Pop) -> DequeueResult:
         queue = self._store.queues.get(command.queue)
         taken = None
         if queue is not None and not queue.settings.paused:
@@ -150,9 +149,9 @@ class Dequeuer:
         }
 
 
-def with_content(delivery: Answer, message: Message) -> Answer:
+def with_content(delivery: DeliveryResult, message: Message) -> DeliveryResult:
     """Adds the payload and headers to a delivery. Sets `suspect` if the message may have crashed its consumers."""
-    result = {**delivery, "payload": message.payload}
+    result: DeliveryResult = {**delivery, "payload": message.payload}
     if message.details is not None and message.details.headers:
         result["headers"] = message.details.headers
     if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
@@ -160,15 +159,15 @@ def with_content(delivery: Answer, message: Message) -> Answer:
     return result
 
 
-def without_content(result: Answer) -> Answer:
+def without_content(result: DeliveryResult) -> DeliveryResult:
     """Returns the delivery without the fields that `with_content` adds."""
-    kept = {**result, "payload": b""}
+    kept: DeliveryResult = {**result, "payload": b""}
     kept.pop("headers", None)
     kept.pop("suspect", None)
     return kept
 
 
-def nothing_for(command: Dequeue | Pop) -> Answer:
+def nothing_for(command: Dequeue | Pop) -> DequeueResult:
     if command.waits:
         return {"waiting": True}
     return {"messages": []} if isinstance(command, Dequeue) else {"ok": False, "reason": "empty"}

@@ -21,6 +21,7 @@ from .messages import (
     Failure,
     Message,
 )
+from .results import RequeuedState
 from .state import Queue
 from .store import AGES_SINCE, REQUEUE_SINCE, QueueStore
 
@@ -90,7 +91,7 @@ def requeue(
     reason: str = "",
     is_late: bool = False,
     is_abandoned: bool = False,
-) -> str:
+) -> RequeuedState:
     """Ends a delivery without an ack, and returns the name of the message's new state.
 
     `unseen` means that the delivery reached no consumer and does not count towards `max_deliveries`. `is_late`

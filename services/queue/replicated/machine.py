@@ -9,7 +9,7 @@ The state does not record which consumers are long polling. On an empty queue, t
 consumers. The event contains the number of messages that became ready.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
 from typing import Any
@@ -17,12 +17,16 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
-from ..moves import apply as move_handlers
-from ..schedules import apply as schedule_handlers
-from ..sweeps import apply as sweep_handlers
+from ..moves.apply import cancel_move, move, move_on
+from ..moves.commands import CancelMove, Move, MoveOn
+from ..schedules.apply import fire, schedule, unschedule
+from ..schedules.commands import Fire, Schedule, Unschedule
+from ..sweeps.apply import continue_sweep, start_sweep
+from ..sweeps.commands import ContinueSweep, StartSweep
 from . import commands, delays, expiry, life_cycle, snapshots, sweeps
 from .arrivals import PLAIN, NewMessages
 from .capacity import Capacity
@@ -38,26 +42,34 @@ from .limits import (
     SHARED_DELIVERIES_MAX,
 )
 from .messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
+from .results import (
+    AckBatchResult,
+    AckItemResult,
+    CancelledState,
+    CancelResult,
+    DequeueResult,
+    EnqueueBatchResult,
+    EnqueueResult,
+    ErrorResult,
+    ExtendResult,
+    NackResult,
+)
 from .state import merged
 from .store import QueueStore
-
-Answer = dict[str, Any]
 
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
 ))  # fmt: skip
 
-HANDLERS = {**schedule_handlers.HANDLERS, **move_handlers.HANDLERS, **sweep_handlers.HANDLERS, **delays.HANDLERS}
-
 
 class QueueMachine:
-    """Applies commands to all queues. A result looks like the HTTP response, with two differences: `payload` and
-    `item` are still encoded (JSON as bytes), and dequeued messages are always in a list, `messages`."""
+    """Applies commands to all queues. The module `results` describes what they return."""
 
-    COMMANDS: tuple[type, ...] = (
+    COMMANDS: tuple[type[Command], ...] = (
         commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
         commands.AckThen, commands.Nack, commands.GiveBack, commands.Extend, commands.Reject, commands.Cancel,
-        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, commands.Receive, *HANDLERS,
+        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, commands.Receive, Schedule, Unschedule,
+        Fire, Move, MoveOn, CancelMove, StartSweep, ContinueSweep, commands.ChangeDelay, commands.ReachDate,
     )  # fmt: skip
     CAPACITY = Capacity
 
@@ -67,58 +79,68 @@ class QueueMachine:
 
     def _use(self, store: QueueStore) -> None:
         self.store = store
-        self._capacity = self.CAPACITY(store, self.limits)
-        self._dequeuer = Dequeuer(store, self._capacity)
-        self._handlers: dict[type, Callable[[ApplyContext, Any], Answer]] = {
-            commands.Enqueue: self._enqueue,
-            commands.EnqueueBatch: self._enqueue_batch,
-            commands.Dequeue: self._dequeuer.dequeue,
-            commands.Receive: self._dequeuer.dequeue,
-            commands.Pop: self._dequeuer.pop,
-            commands.Ack: self._ack,
-            commands.AckBatch: self._ack_batch,
-            commands.AckThen: self._ack_then,
-            commands.Nack: self._nack,
-            commands.GiveBack: self._give_back,
-            commands.Extend: self._extend,
-            commands.Reject: self._reject,
-            commands.Cancel: self._cancel,
-            commands.Configure: self._configure,
-            commands.Redrive: self._redrive,
-            commands.Purge: self._purge,
-            commands.Delete: self._delete,
-            **dict.fromkeys(HANDLERS, self._delegate),
-        }
+        self._capacity = capacity = self.CAPACITY(store, self.limits)
+        self._dequeuer = Dequeuer(store, capacity)
+        self._handlers = dict((
+            commands.Enqueue.handled_by(self._enqueue),
+            commands.EnqueueBatch.handled_by(self._enqueue_batch),
+            commands.Dequeue.handled_by(self._dequeuer.dequeue),
+            commands.Receive.handled_by(self._dequeuer.dequeue),
+            commands.Pop.handled_by(self._dequeuer.pop),
+            commands.Ack.handled_by(self._ack),
+            commands.AckBatch.handled_by(self._ack_batch),
+            commands.AckThen.handled_by(self._ack_then),
+            commands.Nack.handled_by(self._nack),
+            commands.GiveBack.handled_by(self._give_back),
+            commands.Extend.handled_by(self._extend),
+            commands.Reject.handled_by(self._reject),
+            commands.Cancel.handled_by(self._cancel),
+            commands.Configure.handled_by(self._configure),
+            commands.Redrive.handled_by(lambda context, command: sweeps.redrive(store, context, command)),
+            commands.Purge.handled_by(lambda context, command: sweeps.purge(store, context, command)),
+            commands.Delete.handled_by(lambda context, command: sweeps.delete(store, context, command)),
+            commands.ChangeDelay.handled_by(lambda context, command: delays.change_delay(store, context, command)),
+            commands.ReachDate.handled_by(lambda context, command: delays.reach_date(store, context, command)),
+            Schedule.handled_by(lambda context, command: schedule(store, command)),
+            Unschedule.handled_by(lambda context, command: unschedule(store, command)),
+            Fire.handled_by(lambda context, command: fire(store, capacity, context, command)),
+            Move.handled_by(lambda context, command: move(store, capacity, context, command)),
+            MoveOn.handled_by(lambda context, command: move_on(store, context, command)),
+            CancelMove.handled_by(lambda context, command: cancel_move(store, command)),
+            StartSweep.handled_by(lambda context, command: start_sweep(store, context, command)),
+            ContinueSweep.handled_by(lambda context, command: continue_sweep(store, context, command)),
+        ))  # fmt: skip
 
-    def apply(self, context: ApplyContext, command: Any) -> Answer:
+    def apply(self, context: ApplyContext, command: Command) -> CommandResult:
         """Processes the deadlines that are due, and then applies one committed command."""
         if not context.part:
             self.advance(context, command)
         if context.version < BOUNDED_SINCE:
             self.store.expiry_budget = DUE_PER_ENTRY_MAX
         expiry_budget = self.store.expiry_budget
-        answer = self._handlers[type(command)](context, command)
+        result = self._handlers[type(command)](context, command)
         if self.store.expiry_budget < expiry_budget:
             context.spend(expiry_budget - self.store.expiry_budget)
         if self.store.changed_groups:
             self.store.activate_groups(context)
         if self.store.changed_queues:
             expiry.update_due_times(self.store)
-        return answer
+        return result
 
-    def can_batch(self, command: Any) -> bool:
+    def can_batch(self, command: Command) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
         if isinstance(command, commands.Dequeue):
             return command.max <= SHARED_DELIVERIES_MAX
         return type(command) in SHORT
 
-    def to_store(self, answer: Answer) -> Answer:
-        """Returns the result to store under an idempotency key. It omits payloads, which a retry looks up again."""
-        if "messages" not in answer:
-            return answer
-        return {**answer, "messages": [without_content(result) for result in answer["messages"]]}
+    def to_store(self, result: DequeueResult) -> DequeueResult:
+        """Returns the result to store under an idempotency key. It omits payloads, which a retry looks up again.
+        Only a dequeue has `messages`, so this method and `repeat` return any other result unchanged."""
+        if "messages" not in result:
+            return result
+        return {**result, "messages": [without_content(delivery) for delivery in result["messages"]]}
 
-    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer | None:
+    def repeat(self, context: ApplyContext, command: Command, kept: DequeueResult) -> DequeueResult | None:
         """Returns the result for a retried command: the stored result `kept`, without the messages that are cancelled
         or no longer in flight. Returns None if the command is an SQS `Receive` that must be executed again."""
         if "messages" not in kept:
@@ -209,35 +231,38 @@ class QueueMachine:
 
     # Enqueuing
 
-    def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
+    def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
         if command.group or command.dedup_id or command.headers or command.date_ms:
             return self._enqueue_with_more(context, command)
         error = self._capacity.check_one(command.queue, len(command.payload))
         if error is not None:
-            return error
+            return {**error}
         queue = self.store.queue(command.queue)
         message = new_message(
             queue.name, context.time_ms, command.payload, command.priority, command.delay_ms, command.ttl_ms
         )
         return {"ok": True, "msg_id": str(self.store.add_one(context, queue, message))}
 
-    def _enqueue_with_more(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
+    def _enqueue_with_more(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
         new = (command.queue, command.payload, command.priority, command.delay_ms, command.ttl_ms)
         messages = delays.with_dates(context, (new,), (command.date_ms,)) if command.date_ms else (new,)
         more = (command.group, command.dedup_id, command.until_done, command.headers)
-        answer = self._enqueue_all(context, messages, (more,))
-        if not answer["ok"]:
-            return answer
-        result = {"ok": True, "msg_id": answer["msg_ids"][0]}
-        return {**result, "duplicate": True} if "duplicates" in answer else result
+        arrival = NewMessages(context, messages, (more,))
+        error = arrival.check(self.store, self._capacity)
+        if error is not None:
+            return {**error}
+        batch = arrival.enqueue(self.store, context)
+        result: EnqueueResult = {"ok": True, "msg_id": batch["msg_ids"][0]}
+        return {**result, "duplicate": True} if "duplicates" in batch else result
 
     def _enqueue_all(
         self, context: ApplyContext, messages: tuple[commands.NewFields, ...], more: tuple[commands.More, ...]
-    ) -> Answer:
+    ) -> EnqueueBatchResult:
         new = NewMessages(context, messages, more)
-        return new.check(self.store, self._capacity) or new.enqueue(self.store, context)
+        error = new.check(self.store, self._capacity)
+        return new.enqueue(self.store, context) if error is None else {**error}
 
-    def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> Answer:
+    def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> EnqueueBatchResult:
         if not command.begins and any(name not in self.store.queues for name, *_ in command.messages):
             return {"ok": False, "reason": "queue_gone"}
         messages = command.messages
@@ -253,14 +278,14 @@ class QueueMachine:
             wanted[name] = (count + len(run), size + sum([len(new[1]) for new in run]))
         error = self._capacity.check(wanted)
         if error is not None:
-            return error
+            return {**error}
         ids = [str(each) for name, run in runs for each in self.store.add(context, self.store.queue(name), run)]
         context.spend(len(ids))
         return {"ok": True, "msg_ids": ids}
 
     # Ending a delivery
 
-    def _current(self, message_id: int, receipt: str | None) -> Message | Answer:
+    def _current(self, message_id: int, receipt: str | None) -> Message | ErrorResult:
         """Returns the message if it is in flight with this receipt (None matches any). Otherwise returns an error."""
         message = self.store.messages.get(message_id)
         if self.store.sweeps.scopes and message is not None and self.store.is_leftover(message_id, message):
@@ -273,25 +298,25 @@ class QueueMachine:
             return {"ok": False, "reason": "stale_receipt"}
         return {"ok": False, "reason": "not_in_flight"}
 
-    def _ack(self, context: ApplyContext, command: commands.Ack) -> Answer:
+    def _ack(self, context: ApplyContext, command: commands.Ack) -> CommandResult:
         return self._acknowledge(command.msg_id, command.receipt)
 
-    def _ack_then(self, context: ApplyContext, command: commands.AckThen) -> Answer:
+    def _ack_then(self, context: ApplyContext, command: commands.AckThen) -> EnqueueBatchResult:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
-            return message
+            return {**message}
         messages = command.messages
         if command.dates_ms:
             messages = delays.with_dates(context, messages, command.dates_ms)
         new = NewMessages(context, messages, command.more or (PLAIN,) * len(messages))
         error = new.check(self.store, self._capacity, done_id=command.msg_id)
         if error is not None:
-            return error
+            return {**error}
         self._acknowledge(command.msg_id, command.receipt)
         return new.enqueue(self.store, context)
 
-    def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> Answer:
-        results = []
+    def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> AckBatchResult:
+        results: list[AckItemResult] = []
         reason = None
         context.spend(len(command.messages))
         for message_id, receipt in command.messages:
@@ -302,19 +327,19 @@ class QueueMachine:
             return {"ok": True, "results": results}
         return {"ok": False, "reason": reason, "results": results}
 
-    def _acknowledge(self, message_id: int, receipt: str | None) -> Answer:
+    def _acknowledge(self, message_id: int, receipt: str | None) -> CommandResult:
         message = self._current(message_id, receipt)
         if not isinstance(message, Message):
-            return message
+            return {**message}
         queue = self.store.queues[message.queue]
         self.store.drop(queue, message_id, message)
         queue.counters.acknowledged += 1
         return {"ok": True}
 
-    def _nack(self, context: ApplyContext, command: commands.Nack, *, is_abandoned: bool = False) -> Answer:
+    def _nack(self, context: ApplyContext, command: commands.Nack, *, is_abandoned: bool = False) -> NackResult:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
-            return message
+            return {**message}
         state = life_cycle.requeue(
             self.store,
             context,
@@ -328,7 +353,7 @@ class QueueMachine:
         )
         return {"ok": True, "state": state}
 
-    def _give_back(self, context: ApplyContext, command: commands.GiveBack) -> Answer:
+    def _give_back(self, context: ApplyContext, command: commands.GiveBack) -> CommandResult:
         context.spend(len(command.deliveries))
         for index, (message_id, receipt) in enumerate(command.deliveries):
             message = self.store.messages.get(message_id)
@@ -340,10 +365,10 @@ class QueueMachine:
             self._nack(context, commands.Nack(message_id, receipt, unseen=not command.seen), is_abandoned=True)
         return {"ok": True}
 
-    def _extend(self, context: ApplyContext, command: commands.Extend) -> Answer:
+    def _extend(self, context: ApplyContext, command: commands.Extend) -> ExtendResult:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
-            return message
+            return {**message}
         if message.is_cancelled:
             return {"ok": False, "reason": "message_cancelled"}
         if self.store.is_purged(command.msg_id, message):
@@ -354,10 +379,10 @@ class QueueMachine:
         life_cycle.extend(self.store, queue, command.msg_id, message, due_ms, command.last_attempt)
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 
-    def _reject(self, context: ApplyContext, command: commands.Reject) -> Answer:
+    def _reject(self, context: ApplyContext, command: commands.Reject) -> CommandResult:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
-            return message
+            return {**message}
         queue = self.store.queues[message.queue]
         if message.is_cancelled:
             # A cancelled message must not become a dead letter, because a redrive could deliver it again.
@@ -366,12 +391,14 @@ class QueueMachine:
             life_cycle.dead_letter(self.store, context, queue, command.msg_id, message, reason=command.reason)
         return {"ok": True}
 
-    def _cancel(self, context: ApplyContext, command: commands.Cancel) -> Answer:
+    def _cancel(self, context: ApplyContext, command: commands.Cancel) -> CancelResult:
         context.spend(len(command.msg_ids))
-        results = [{"msg_id": str(each), "state": self._cancel_one(each)} for each in command.msg_ids]
-        return {"ok": True, "results": results}
+        return {
+            "ok": True,
+            "results": [{"msg_id": str(each), "state": self._cancel_one(each)} for each in command.msg_ids],
+        }
 
-    def _cancel_one(self, message_id: int) -> str:
+    def _cancel_one(self, message_id: int) -> CancelledState:
         """Cancels one message and returns the `state` for the response."""
         message = self.store.messages.get(message_id)
         if message is None or message.state == DEAD or self.store.is_leftover(message_id, message):
@@ -388,7 +415,7 @@ class QueueMachine:
 
     # Administration
 
-    def _configure(self, context: ApplyContext, command: commands.Configure) -> Answer:
+    def _configure(self, context: ApplyContext, command: commands.Configure) -> CommandResult:
         known = self.store.queues.get(command.queue)
         if command.begins is not None and command.begins is (known is not None):
             return {"ok": False, "reason": "exists" if command.begins else "queue_gone"}
@@ -397,7 +424,7 @@ class QueueMachine:
         labels = merged(labels_before, command.labels or ())
         error = self._capacity.check_queues(names) or self._capacity.check_labels(labels_before, labels)
         if error is not None:
-            return error
+            return {**error}
         queue = self.store.queue(command.queue)
         if command.dead_letter_queue:
             self.store.queue(command.dead_letter_queue)
@@ -411,15 +438,3 @@ class QueueMachine:
         if was_paused and queue.ready > queue.held_up:
             self.store.announce_ready(context, queue, queue.ready - queue.held_up)
         return {"ok": True}
-
-    def _redrive(self, context: ApplyContext, command: commands.Redrive) -> Answer:
-        return sweeps.redrive(self.store, context, command)
-
-    def _purge(self, context: ApplyContext, command: commands.Purge) -> Answer:
-        return sweeps.purge(self.store, context, command)
-
-    def _delete(self, context: ApplyContext, command: commands.Delete) -> Answer:
-        return sweeps.delete(self.store, context, command)
-
-    def _delegate(self, context: ApplyContext, command: Any) -> Answer:
-        return HANDLERS[type(command)](self.store, self._capacity, context, command)

@@ -12,21 +12,28 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from heapq import heapify
-from typing import Any, NamedTuple
-
-import msgspec
+from typing import NamedTuple
 
 from .limits import DELIVERY_BYTES_MAX
-from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
-from .state import Queue, QueueCounters, QueueSettings, iter_sorted
+from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
+from .query_results import (
+    DescribeResult,
+    FindResult,
+    MessageResult,
+    PeekResult,
+    QueueResult,
+    SettingsResult,
+    StateName,
+)
+from .state import Queue, QueueSettings, iter_sorted
 from .store import QueueStore
 
 #: Maximum number of ids that one peek scans. This includes leftover ids of messages that were already removed.
 SCANNED_MAX = 10_000
 #: The failure reason that a peek shows for a message whose visibility timeout expired.
 TIMED_OUT = "it was not acknowledged in time"
-#: The state names in the API.
-STATES = tuple(state.name.lower() for state in State)
+#: The state names in the API, indexed by `State`.
+STATES: tuple[StateName, ...] = ("ready", "delayed", "in_flight", "dead")
 
 #: The priority in the cursor of a held-up message. It is below all real priorities, so these messages come last.
 HELD_UP = -1
@@ -34,13 +41,13 @@ HELD_UP = -1
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
 
-def describe(store: QueueStore, name: str, now_ms: int) -> dict[str, Any]:
+def describe(store: QueueStore, name: str, now_ms: int) -> DescribeResult:
     """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty."""
     queue = store.queues.get(name)
     return {"exists": queue is not None, **_described(store, Queue(name) if queue is None else queue, now_ms)}
 
 
-def rows(store: QueueStore, names: Iterable[str], now_ms: int) -> Iterator[dict[str, Any]]:
+def rows(store: QueueStore, names: Iterable[str], now_ms: int) -> Iterator[QueueResult]:
     return (_described(store, store.queues[name], now_ms) for name in names if name in store.queues)
 
 
@@ -131,8 +138,8 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     return min(store.messages[head].ready_ms for head in heads)
 
 
-def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:
-    counters: QueueCounters = queue.counters
+def _described(store: QueueStore, queue: Queue, now_ms: int) -> QueueResult:
+    counters = queue.counters
     return {
         "queue": queue.name,
         "ready": queue.ready,
@@ -145,12 +152,21 @@ def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:
         "oldest_running_s": oldest_running_s(queue, now_ms),
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,
-        **{f"{name}_total": value for name, value in msgspec.structs.asdict(counters).items()},
+        "enqueued_total": counters.enqueued,
+        "delivered_total": counters.delivered,
+        "redelivered_total": counters.redelivered,
+        "acknowledged_total": counters.acknowledged,
+        "expired_total": counters.expired,
+        "dead_lettered_total": counters.dead_lettered,
+        "dead_dropped_total": counters.dead_dropped,
+        "purged_total": counters.purged,
+        "moved_total": counters.moved,
+        "skipped_runs_total": counters.skipped_runs,
         "settings": _settings(queue.settings),
     }
 
 
-def _settings(settings: QueueSettings) -> dict[str, Any]:
+def _settings(settings: QueueSettings) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
     return {
         "visibility": settings.visibility_ms / 1000,
@@ -181,14 +197,14 @@ class Cursor(NamedTuple):
     #: For a held-up message, its sort key among the queue's held-up messages. Otherwise 0.
     position: int = 0
 
-    def as_text(self, state: str) -> str:
+    def as_text(self, state: StateName) -> str:
         """Returns the cursor as text: `17`, or `5.1.17` for priority 5, requeued, id 17. `parse_cursor` parses it."""
         if state != "ready" or self.priority == HELD_UP:
             return str(self.position or self.msg_id)
         return f"{self.priority}.{int(self.requeued)}.{self.msg_id}"
 
 
-def parse_cursor(text: str, state: str) -> Cursor | None:
+def parse_cursor(text: str, state: StateName) -> Cursor | None:
     """Parses a cursor. Returns None if the text is not a valid cursor for this state."""
     found = _CURSOR.fullmatch(text)
     if found is None or (found[1] is not None and state != "ready"):
@@ -200,21 +216,21 @@ def parse_cursor(text: str, state: str) -> Cursor | None:
 def peek(
     store: QueueStore,
     name: str,
-    state: str,
+    state: StateName,
     limit: int,
     now_ms: int,
     after: Cursor | None = None,
     contains: str = "",
     *,
     wall_ms: int,
-) -> dict[str, Any]:
+) -> PeekResult:
     """Returns one page of the messages in `state` that have the text `contains` in their payload.
 
     `next` is the cursor for the next page, or None on the last page. With `contains`, any page may be empty.
     """
     queue = store.queues.get(name)
     needles = _needles(contains)
-    messages: list[dict[str, Any]] = []
+    messages: list[MessageResult] = []
     last, size = after, 0
     for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after)):
         if len(messages) >= limit or scanned >= SCANNED_MAX or size >= DELIVERY_BYTES_MAX:
@@ -229,7 +245,7 @@ def peek(
     return {"messages": messages, "next": None}
 
 
-def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> dict[str, Any] | None:
+def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> FindResult | None:
     """Looks up a message in all queues and states. Returns it as a page like that of `peek`, or None if not found."""
     message = store.messages.get(message_id)
     if message is None or store.is_leftover(message_id, message) or _is_expired(store, message, now_ms):
@@ -252,7 +268,7 @@ def _needles(text: str) -> set[bytes]:
     return {each.encode() for each in (text, in_string, escaped, in_capitals)}
 
 
-def _cursors(queue: Queue, state: str, after: Cursor | None) -> Iterator[Cursor]:
+def _cursors(queue: Queue, state: StateName, after: Cursor | None) -> Iterator[Cursor]:
     """Yields a cursor for each message in `state` that follows `after`. Do not change the queue while iterating."""
     if state == "ready":
         yield from _ready(queue, after)
@@ -289,11 +305,11 @@ def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
     return iter_sorted(above)
 
 
-def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> dict[str, Any]:
+def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> MessageResult:
     due_in_ms = message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)
     queue, consumer = store.queues[message.queue], message.consumer
     expires_ms, running_s = queue.expires_ms(message), _seconds_since(queue.running.get(message_id), now_ms)
-    return {
+    shown: MessageResult = {
         "msg_id": str(message_id),
         "payload": message.payload,
         "priority": message.priority,
@@ -303,16 +319,23 @@ def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, w
         "expires_in_s": max(0, expires_ms - now_ms) / 1000 if 0 < expires_ms < ENDLESS_MS else None,
         "consumer": consumer.name if consumer else None,
         "node": consumer.node if consumer else None,
-        **({} if running_s is None else {"running_s": running_s}),
-        **({} if message.details is None else _with_details(message.details, now_ms)),
     }
+    if running_s is not None:
+        shown["running_s"] = running_s
+    if message.details is not None:
+        _add_details(shown, message.details, now_ms)
+    return shown
 
 
-def _with_details(details: Details, now_ms: int) -> dict[str, Any]:
-    named = {
-        "group": details.group, "dedup_id": details.dedup_id, "headers": details.headers, "source": details.source,
-    }  # fmt: skip
-    shown: dict[str, Any] = {name: value for name, value in named.items() if value}
+def _add_details(shown: MessageResult, details: Details, now_ms: int) -> None:
+    if details.group:
+        shown["group"] = details.group
+    if details.dedup_id:
+        shown["dedup_id"] = details.dedup_id
+    if details.headers:
+        shown["headers"] = details.headers
+    if details.source:
+        shown["source"] = details.source
     failure = details.failure
     if failure is not None:
         shown["failed"] = {
@@ -321,4 +344,3 @@ def _with_details(details: Details, now_ms: int) -> dict[str, Any]:
             "node": failure.node or None,
             "reason": failure.reason or (TIMED_OUT if failure.is_late else None),
         }
-    return shown

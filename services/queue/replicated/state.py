@@ -20,6 +20,7 @@ from mufakat_server.services.base.replicated.limits import text_bytes
 
 from ..moves.scope import MoveScope
 from .dedup import DedupIds
+from .events import READY_TOPIC_PREFIX
 from .fifo import Fifo
 from .limits import (
     BYTES_DEFAULT,
@@ -37,6 +38,7 @@ from .limits import (
 )
 from .message_groups import MessageGroups
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from .results import Limit
 
 #: Maximum number of times that `pause_ms` multiplies the retry delay by `retry_factor`.
 GROWTHS_MAX = 1_000
@@ -194,8 +196,8 @@ class Queue:
         self, name: str, settings: QueueSettings | None = None, counters: QueueCounters | None = None
     ) -> None:
         self.name = name
-        #: When messages become ready, an event with this topic is emitted. Its body is the number of messages.
-        self.topic = "queue:" + name
+        #: The topic of the `ReadyEvent` that is emitted when messages become ready.
+        self.topic = READY_TOPIC_PREFIX + name
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
         #: One lane per priority that was used, highest priority first.
@@ -232,7 +234,7 @@ class Queue:
         """The size that the statistics report. For logs of an old release, a subclass counts only the payloads."""
         return self.bytes
 
-    def exceeded_limit(self, count: int, size: int) -> str | None:
+    def exceeded_limit(self, count: int, size: int) -> Limit | None:
         """Returns the limit that `count` more messages with `size` payload bytes would exceed, or None."""
         settings = self.settings
         if self.ready + len(self.in_flight) + len(self.delayed) + count > settings.max_messages:

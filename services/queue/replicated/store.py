@@ -25,6 +25,7 @@ from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
 from .commands import NewFields
 from .deadlines import DeadlineCalendar
+from .events import ReadyEvent
 from .limits import DUE_PER_ENTRY_MAX, HASHED_IDS_SINCE, MESSAGE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
@@ -413,7 +414,7 @@ class QueueStore:
         if not message.group:
             self.announce_ready(context, queue, 1)
 
-    def announce_ready(self, context: ApplyContext, queue: Queue, count: int) -> None:
+    def announce_ready(self, context: ApplyContext, queue: Queue, count: ReadyEvent) -> None:
         """Emits an event that wakes up to `count` consumers that wait at this node, unless the queue is paused."""
         if not queue.settings.paused:
             context.events.append((queue.topic, count))

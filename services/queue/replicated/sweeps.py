@@ -7,7 +7,6 @@ Each log entry does one step. If its result has `"more": True`, the caller runs 
 """
 
 from itertools import islice, takewhile
-from typing import Any
 
 import msgspec
 
@@ -19,10 +18,9 @@ from . import leftovers
 from .commands import Delete, Purge, Redrive
 from .limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from .results import SweepResult
 from .state import Queue, QueueCounters, QueueSettings
 from .store import AGES_SINCE, QueueStore
-
-Answer = dict[str, Any]
 
 #: Scanning this many messages counts as one unit of work. After enough units, the node lets other tasks run.
 SCANNED_PER_WORK = 8
@@ -33,7 +31,7 @@ LIMITED_REDRIVE_SINCE = 9
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 
 
-def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answer:
+def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> SweepResult:
     """Requeues dead letters at the end of the queue, in id order. `more` is true if another step is needed.
 
     If the next dead letter does not fit into the queue, the redrive ends, and `limit` names the exceeded setting.
@@ -74,15 +72,15 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     context.spend(moved + skipped)
     if alone:
         store.announce_ready(context, queue, alone)
-    answer = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
+    result: SweepResult = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
     if limit:
-        return {**answer, "limit": limit}
+        return {**result, "limit": limit}
     if command.ids:
-        return answer
+        return result
     if not is_limited:
-        return {**answer, "more": _has_dead(queue, before_id)}
+        return {**result, "more": _has_dead(queue, before_id)}
     more = next(queue.dead.after(after_id), before_id) < before_id
-    return {**answer, "more": True, "after_id": after_id} if more else answer
+    return {**result, "more": True, "after_id": after_id} if more else result
 
 
 def _redriven_bytes(dead: Message) -> int:
@@ -92,17 +90,17 @@ def _redriven_bytes(dead: Message) -> int:
     return len(dead.payload) + msgspec.structs.replace(dead.details, failure=None, first_ms=0).counted_bytes
 
 
-def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:
+def purge(store: QueueStore, context: ApplyContext, command: Purge) -> SweepResult:
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
         return {"ok": True, "purged": 0, "more": False, "before_id": before_id, "after_id": 0}
-    answer = _drop(store, context, queue, frozenset(command.states), before_id, command.after_id)
-    queue.counters.purged += answer["purged"]
-    return answer
+    result = _drop(store, context, queue, frozenset(command.states), before_id, command.after_id)
+    queue.counters.purged += result["purged"]
+    return result
 
 
-def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
+def delete(store: QueueStore, context: ApplyContext, command: Delete) -> SweepResult:
     """Runs one step of a delete without a scope, or the first step of any delete. The last step deletes the queue.
 
     Without `force`, the first step fails if messages are in flight. Later steps do not check this again. If messages
@@ -114,13 +112,13 @@ def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
         return {"ok": True, "deleted": False, "purged": 0, "more": False, "before_id": before_id, "after_id": 0}
     if queue.in_flight and not command.force and not command.before_id:
         return {"ok": False, "reason": "in_flight", "in_flight": len(queue.in_flight)}
-    answer = _drop(store, context, queue, frozenset(ALL_STATES), before_id, command.after_id)
-    if not answer["more"]:
+    result = _drop(store, context, queue, frozenset(ALL_STATES), before_id, command.after_id)
+    if not result["more"]:
         _end(store, context, queue)
-    return {**answer, "deleted": True}
+    return {**result, "deleted": True}
 
 
-def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
+def drop_leftovers(store: QueueStore, context: ApplyContext, command: Delete) -> SweepResult:
     """Runs a later step of a delete with a scope. It does not touch a new queue with the same name."""
     name, states, serials = command.queue, frozenset(ALL_STATES), range(command.before_id)
     left = store.sweeps.leftovers.get(name, 0)
@@ -144,7 +142,7 @@ def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
 
 def _drop(
     store: QueueStore, context: ApplyContext, queue: Queue, states: frozenset[int], before_id: int, after_id: int
-) -> Answer:
+) -> SweepResult:
     """Runs one step. Drops dead letters first, then scans all messages after `after_id` for the other `states`."""
     dropped, most = 0, _most(context)
     while DEAD in states and dropped < most and _starts_with_dead(store, queue, before_id):

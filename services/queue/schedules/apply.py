@@ -5,28 +5,27 @@ revision of its schedule, and is ignored if that revision has changed. Every cha
 revision. So if an old and a new leader both fire the same due time, only the first firing has an effect.
 """
 
-from collections.abc import Callable
 from itertools import chain, islice, repeat
-from typing import Any
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from ..replicated.arrivals import details_of, first_with
 from ..replicated.capacity import Capacity, quota
 from ..replicated.messages import new_message
+from ..replicated.results import ErrorResult
 from ..replicated.store import QueueStore
 from .commands import Fire, Firing, Schedule, Unschedule
+from .results import ScheduleResult, UnscheduleResult
 from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
-
-Answer = dict[str, Any]
 
 #: From this log version on, a queue counts the skipped runs of its schedules.
 SKIPPED_RUNS_SINCE = 11
 
 
-def schedule(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Schedule) -> Answer:
+def schedule(store: QueueStore, command: Schedule) -> ScheduleResult:
     """Creates or replaces a schedule. If the timing is unchanged, it continues with its next due time."""
     schedules = store.schedules
     before = schedules.get(command.name)
@@ -39,7 +38,7 @@ def schedule(store: QueueStore, capacity: Capacity, context: ApplyContext, comma
         after = Scheduled(command, 0, command.since_ms, command.next_ms)
     error = _check_limits(store, before, after)
     if error is not None:
-        return error
+        return {**error}
     schedules.put(replace(after, revision=schedules.new_revision()))
     return {"ok": True, "next_ms": after.next_ms}
 
@@ -48,7 +47,7 @@ def _times(spec: Schedule) -> tuple[str, str, int]:
     return spec.cron, spec.zone, spec.every_ms
 
 
-def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled) -> Answer | None:
+def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled) -> ErrorResult | None:
     schedules = store.schedules
     if before is None and len(schedules) >= SCHEDULES_MAX:
         return quota(f"the group holds at most {SCHEDULES_MAX} schedules; end one with /queue/unschedule")
@@ -61,11 +60,11 @@ def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled)
     return None
 
 
-def unschedule(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Unschedule) -> Answer:
+def unschedule(store: QueueStore, command: Unschedule) -> UnscheduleResult:
     return {"ok": True, "deleted": store.schedules.remove(command.name)}
 
 
-def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Fire) -> Answer:
+def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Fire) -> CommandResult:
     """Enqueues a message for each due time. If a queue is full, its schedule retries at `command.again_ms`."""
     schedules = store.schedules
     all_headers = chain(command.headers, repeat(b""))
@@ -107,10 +106,3 @@ def _fired(
     if firing.missed_ms > last_ms:
         last_ms, outcome = firing.missed_ms, "missed"
     return Scheduled(spec, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused, skipped)
-
-
-HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
-    Schedule: schedule,
-    Unschedule: unschedule,
-    Fire: fire,
-}

@@ -6,13 +6,15 @@ computes all due times, as Unix time in milliseconds. The rules in `services.que
 
 from typing import Any, ClassVar, Literal, NamedTuple
 
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, CommandResult
+
+from .results import ScheduleResult, UnscheduleResult
 
 #: Due times can be missed, for example during an outage. This selects which of them still produce a message.
 Missed = Literal["none", "last", "all"]
 
 
-class Schedule(Command[Any], frozen=True):
+class Schedule(Command[ScheduleResult], frozen=True):
     """Creates a schedule, or replaces the schedule with the same name."""
 
     OP: ClassVar[str] = "schedule"
@@ -39,7 +41,7 @@ class Schedule(Command[Any], frozen=True):
     dedup_id: str = ""
 
 
-class Unschedule(Command[Any], frozen=True):
+class Unschedule(Command[UnscheduleResult], frozen=True):
     """Deletes a schedule. Messages that it has already enqueued remain."""
 
     OP: ClassVar[str] = "unschedule"
@@ -63,7 +65,7 @@ class Firing(NamedTuple):
     next_ms: int
 
 
-class Fire(Command[Any], frozen=True):
+class Fire(Command[CommandResult], frozen=True):
     """Enqueues the messages of the schedules that are due."""
 
     OP: ClassVar[str] = "fire"

@@ -1,6 +1,6 @@
 """API operations for schedules, which enqueue a message repeatedly."""
 
-from msgspec import Raw
+from msgspec import UNSET, Raw
 
 from mufakat_server.common.clock import Moment
 from mufakat_server.common.names import check_name
@@ -12,6 +12,7 @@ from mufakat_server.services.base.api.operation import get, post
 
 from ..operations import queue as queue
 from ..replicated.limits import DELIVERY_BYTES_MAX
+from ..replicated.machine import QueueMachine
 from . import bodies
 from .answers import Schedule, Scheduled, Schedules, Unscheduled
 from .commands import Unschedule
@@ -22,7 +23,7 @@ _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 
 
 
 @queue.answers("queue.schedule", post("/queue/schedule"), refuses=WRITE, example=_WEEKLY)
-async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept:
+async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Scheduled | NotKept:
     """Enqueue a message on a schedule.
 
     An existing schedule with this name is replaced. If the new schedule has the same timing as the old one, the due
@@ -37,14 +38,14 @@ async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept
     )
     result = await call.replicate(command)
     if "next_ms" in result:
-        result["next_due"] = _moment(result.pop("next_ms"), body.zone)
+        return Scheduled(next_due=_moment(result["next_ms"], body.zone), replayed=result.get("replayed", UNSET))
     return done_of(result, Scheduled)
 
 
 @queue.answers(
     "queue.unschedule", post("/queue/unschedule"), refuses=WRITE, example={"name": "report"}
 )
-async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
+async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
     """Delete a schedule.
 
     Messages that it has already enqueued remain.
@@ -54,7 +55,7 @@ async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | N
 
 
 @queue.answers("queue.schedules", get("/queue/schedules"), refuses=READ, example={"prefix": "report"})
-async def schedules(call: Call, body: bodies.SchedulesQuery) -> Schedules:
+async def schedules(call: Call[QueueMachine], body: bodies.SchedulesQuery) -> Schedules:
     """List the schedules by name, with their next and last due times."""
     machine = await call.linearizable()
     shown: list[Schedule] = []

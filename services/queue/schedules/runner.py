@@ -24,6 +24,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
+from ..replicated.machine import QueueMachine
 from .commands import Fire, Firing
 from .due_times import BadTimes, DueTimes, SharedTimes, shown_moment
 from .state import Scheduled
@@ -53,7 +54,7 @@ NAME_HEADER, DUE_HEADER = "mufakat.schedule", "mufakat.due"
 log = SparseLog(get_logger("services.queue.node.firing"))
 
 
-async def run_schedules(context: NodeContext, node: Replica) -> None:
+async def run_schedules(context: NodeContext, node: Replica[QueueMachine]) -> None:
     await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
 
@@ -75,7 +76,7 @@ class FiringPeriod:
         return self._since_ms
 
 
-async def fire_schedules(context: NodeContext, node: Replica) -> None:
+async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> None:
     """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
     period, times = FiringPeriod(), SharedTimes()
     while True:
@@ -91,7 +92,7 @@ async def fire_schedules(context: NodeContext, node: Replica) -> None:
         await asyncio.sleep(min(until_s, aligned(POLL_S)) if until_s > 0 else POLL_S)
 
 
-async def _fire_due(node: Replica, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
+async def _fire_due(node: Replica[QueueMachine], now_ms: int, since_ms: int, times: SharedTimes) -> bool:
     """Proposes firings for the due schedules, and returns True if at least one proposal succeeded.
 
     Several entries are proposed concurrently, so that they wait for the disk writes together.
@@ -117,7 +118,7 @@ def headers_of(schedules: Iterable[Scheduled], firings: Iterable[Firing]) -> tup
     )
 
 
-async def _try_propose(node: Replica, command: Fire) -> bool:
+async def _try_propose(node: Replica[QueueMachine], command: Fire) -> bool:
     with suppress(RaftError):
         await propose(node, command)
         return True
@@ -180,7 +181,7 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
         due_ms = times.after(due_ms)
 
 
-async def review_schedules(context: NodeContext, node: Replica) -> None:
+async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) -> None:
     """Recomputes all due times after an election or a clock change. The stored times may be based on a different
     clock or time zone database."""
     known_ms: int | None = None
@@ -195,7 +196,7 @@ async def review_schedules(context: NodeContext, node: Replica) -> None:
         await asyncio.sleep(aligned(POLL_S))
 
 
-async def _review_all(context: NodeContext, node: Replica) -> None:
+async def _review_all(context: NodeContext, node: Replica[QueueMachine]) -> None:
     last, times = "", SharedTimes()
     while node.leads and (some := [*islice(store_of(node).schedules.named("", last), REVIEWED_MAX)]):
         now_ms = context.environment.wall_ms()

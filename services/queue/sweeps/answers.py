@@ -6,7 +6,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.services.base.api.answers import Answer, NotDone
 
-from .state import Limit
+from ..replicated.results import Limit
 
 
 class Swept(Answer, kw_only=True):

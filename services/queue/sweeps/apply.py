@@ -1,35 +1,34 @@
 """Applies the commands that start and continue a sweep. The modules `sweeps` and `delays` implement the steps."""
 
-from collections.abc import Callable
-from typing import Any
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from ..replicated import delays, leftovers, sweeps
-from ..replicated.capacity import Capacity, quota
+from ..replicated.capacity import quota
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 from ..replicated.messages import DEAD
+from ..replicated.results import SweepResult
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
 from .scope import SWEEP_SCOPE_SINCE
 from .state import SWEEPS_MAX, SweepRecord
 
-Answer = dict[str, Any]
 
-
-def start_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext, command: StartSweep) -> Answer:
+def start_sweep(store: QueueStore, context: ApplyContext, command: StartSweep) -> SweepResult:
     if len(store.sweeps.running) >= SWEEPS_MAX:
-        return quota(f"the group runs at most {SWEEPS_MAX} purges, deletes and redrives at one time; retry later")
+        error = quota(f"the group runs at most {SWEEPS_MAX} purges, deletes and redrives at one time; retry later")
+        return {**error}
     step, has_scope = step_of(command.op, command.fields), context.version >= SWEEP_SCOPE_SINCE
     queue = store.queues.get(step.queue)
     count = 0 if queue is None else _count(queue, step)
     if has_scope and isinstance(step, Delete):
         result = _delete_at_once(store, context, step)
     else:
-        result = _run_step(store, capacity, context, step)
+        result = _run_step(store, context, step)
     if not result.get("more"):
         return result
     done = result[COUNTED[type(step)]]
@@ -38,7 +37,7 @@ def start_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext, co
     return {**result, "sweep_id": str(sweep.id), "count": count}
 
 
-def continue_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ContinueSweep) -> Answer:
+def continue_sweep(store: QueueStore, context: ApplyContext, command: ContinueSweep) -> CommandResult:
     sweep = store.sweeps.running.get(command.sweep_id)
     if sweep is None:
         return {"ok": True}
@@ -48,7 +47,7 @@ def continue_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext,
         # A deadline or another delete can also free a leftover, so the steps may add up to a different number.
         done = min(sweep.done + result["purged"], sweep.count) if result["more"] else sweep.count
     else:
-        result = _run_step(store, capacity, context, step)
+        result = _run_step(store, context, step)
         done = sweep.done + result[COUNTED[type(step)]]
     sweep = replace(sweep, next_step=step_after(step, result), done=done, limit=result.get("limit"))
     if context.version >= SWEEP_SCOPE_SINCE and not isinstance(step, Delete):
@@ -61,14 +60,14 @@ def continue_sweep(store: QueueStore, capacity: Capacity, context: ApplyContext,
     return {"ok": True}
 
 
-def _run_step(store: QueueStore, capacity: Capacity, context: ApplyContext, step: SweepStep) -> Answer:
+def _run_step(store: QueueStore, context: ApplyContext, step: SweepStep) -> SweepResult:
     match step:
         case Purge():
             return sweeps.purge(store, context, step)
         case Redrive():
             return sweeps.redrive(store, context, step)
         case ChangeDelay():
-            return delays.change_delay(store, capacity, context, step)
+            return delays.change_delay(store, context, step)
         case Delete():
             result = sweeps.delete(store, context, step)
             if step.queue not in store.queues:
@@ -76,7 +75,7 @@ def _run_step(store: QueueStore, capacity: Capacity, context: ApplyContext, step
             return result
 
 
-def _delete_at_once(store: QueueStore, context: ApplyContext, step: Delete) -> Answer:
+def _delete_at_once(store: QueueStore, context: ApplyContext, step: Delete) -> SweepResult:
     """Deletes the queue in this entry. If messages remain, they become leftovers."""
     result = sweeps.delete(store, context, Delete(step.queue, step.force))
     if not result["ok"]:
@@ -102,9 +101,3 @@ def _count(queue: Queue, step: SweepStep) -> int:
             return len(queue.delayed)
         case Delete():
             return len(queue)
-
-
-HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
-    StartSweep: start_sweep,
-    ContinueSweep: continue_sweep,
-}

@@ -1,23 +1,27 @@
 """Log commands that run a sweep to its end. The format rules in `services.queue.replicated.commands` apply."""
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 from msgspec import convert
 from msgspec.structs import replace
 
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, CommandResult
 
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
+from ..replicated.results import SweepResult
 
 #: One step of a sweep.
 SweepStep = Purge | Delete | Redrive | ChangeDelay
 
 #: The field of each step's result that counts its messages.
-COUNTED: dict[type[SweepStep], str] = {Purge: "purged", Delete: "purged", Redrive: "moved", ChangeDelay: "changed"}
+CountField = Literal["purged", "moved", "changed"]
+COUNTED: dict[type[SweepStep], CountField] = {
+    Purge: "purged", Delete: "purged", Redrive: "moved", ChangeDelay: "changed",
+}  # fmt: skip
 _BY_OP = {each.OP: each for each in COUNTED}
 
 
-class StartSweep(Command[Any], frozen=True):
+class StartSweep(Command[SweepResult], frozen=True):
     """Runs the first step of a sweep. If more steps are needed, records the sweep and returns its `sweep_id`."""
 
     OP: ClassVar[str] = "start_sweep"
@@ -27,7 +31,7 @@ class StartSweep(Command[Any], frozen=True):
     fields: tuple[Any, ...]
 
 
-class ContinueSweep(Command[Any], frozen=True):
+class ContinueSweep(Command[CommandResult], frozen=True):
     """Runs the next step of a recorded sweep, unless it has ended. Any node can propose this at any time."""
 
     OP: ClassVar[str] = "continue_sweep"
@@ -40,6 +44,6 @@ def step_of(op: str, fields: tuple[Any, ...]) -> SweepStep:
     return convert(dict(zip(kind.__struct_fields__, fields, strict=False)), kind)
 
 
-def step_after(step: SweepStep, result: dict[str, Any]) -> SweepStep:
+def step_after(step: SweepStep, result: SweepResult) -> SweepStep:
     """Returns the step that continues where `step` has stopped with `result`."""
     return replace(step, before_id=result.get("before_id", 0), after_id=result.get("after_id", 0))

@@ -16,6 +16,8 @@ from ..local.consuming import store_of
 from ..moves.operations import queue as queue
 from ..operations import check_queue_name
 from ..replicated import commands
+from ..replicated.machine import QueueMachine
+from ..replicated.results import SweepResult
 from .answers import Deleted, InFlight, Moved, Purged, Sweep, SweepList
 from .runner import run_sweep
 from .state import SweepRecord
@@ -30,8 +32,13 @@ FULL_PAUSE_S = 0.25
 logger = get_logger("services.queue")
 
 
+class RedriveResult(SweepResult):
+    #: Number of dead letters that remain.
+    dead: int
+
+
 @queue.answers("queue.redrive", post("/queue/redrive"), refuses=WRITE, right="admin", example={"queue": "jobs"})
-async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
+async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | NotKept:
     """Requeue all dead letters of a queue, or only those in `msg_ids`.
 
     The redrive ends early if the queue becomes full. It continues if the client disconnects. A retry with the same
@@ -40,18 +47,19 @@ async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
     check_queue_name(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
     result = await run_sweep(call, commands.Redrive(body.queue, ids=ids), background=body.background)
-    if result["ok"]:
-        if "limit" in result and not result["moved"]:
-            await asyncio.sleep(FULL_PAUSE_S)
-        left = store_of(call.node()).queues.get(body.queue)
-        result["dead"] = 0 if left is None else len(left.dead)
-    return done_of(result, Moved)
+    if not result["ok"]:
+        return done_of(result, Moved)
+    if "limit" in result and not result["moved"]:
+        await asyncio.sleep(FULL_PAUSE_S)
+    left = store_of(call.node()).queues.get(body.queue)
+    with_dead: RedriveResult = {**result, "dead": 0 if left is None else len(left.dead)}
+    return done_of(with_dead, Moved)
 
 
 @queue.answers(
     "queue.purge", post("/queue/purge"), refuses=WRITE, right="admin", example={"queue": "jobs", "state": "dead"}
 )
-async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
+async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | NotKept:
     """Remove all ready, delayed and dead messages, or the messages in one state.
 
     The client's address is logged. Retries work as for a redrive.
@@ -63,7 +71,7 @@ async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
 
 
 @queue.answers("queue.delete", post("/queue/delete"), refuses=WRITE, right="admin", example={"queue": "jobs"})
-async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
+async def delete(call: Call[QueueMachine], body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
     """Delete a queue with its messages, settings and counters.
 
     The client's address is logged. Retries work as for a redrive.
@@ -71,12 +79,13 @@ async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | No
     check_queue_name(call, body.queue)
     result = await run_sweep(call, commands.Delete(body.queue, body.force), background=body.background)
     logger.warning("queue deleted", queue=body.queue, force=body.force, asked_from=call.asked_from, result=result)
-    if result["ok"] and (schedules := await _schedules_of(call, body.queue)):
-        result = {**result, "schedules": schedules}
-    return to_answer(result, Deleted, InFlight)
+    answer = to_answer(result, Deleted, InFlight)
+    if isinstance(answer, Deleted):
+        answer.schedules = await _schedules_of(call, body.queue) or UNSET
+    return answer
 
 
-async def _schedules_of(call: Call, name: str) -> list[str]:
+async def _schedules_of(call: Call[QueueMachine], name: str) -> list[str]:
     """Returns the schedules that will send to a queue, except those that the client may not see."""
     found: list[str] = []
     after = ""
@@ -92,7 +101,7 @@ async def _schedules_of(call: Call, name: str) -> list[str]:
 
 
 @queue.answers("queue.sweeps", get("/queue/sweeps"), refuses=READ, example={"queue": "jobs"})
-async def sweeps(call: Call, body: bodies.SweepsQuery) -> SweepList:
+async def sweeps(call: Call[QueueMachine], body: bodies.SweepsQuery) -> SweepList:
     """Show the progress of the large redrives, purges and deletes of a queue."""
     check_queue_name(call, body.queue)
     known = (await call.linearizable()).store.sweeps

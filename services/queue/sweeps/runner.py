@@ -9,19 +9,21 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from msgspec.structs import astuple
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
 from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.replicated.command import ResultT
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..local.consuming import store_of
 from ..replicated.commands import Delete, Purge, Redrive
-from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after
+from ..replicated.machine import QueueMachine
+from ..replicated.results import SweepResult
+from .commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep, step_after
 from .scope import SWEEP_SCOPE_SINCE
 from .state import SweepRecord
 
@@ -30,7 +32,7 @@ RETRY_S_MAX = 10.0
 RETRY_PAUSE_S = 0.1
 
 
-async def finish_sweeps(node: Replica) -> None:
+async def finish_sweeps(node: Replica[QueueMachine]) -> None:
     """Proposes a step of each running sweep in turn while this node is the leader. Runs until the node stops."""
     while True:
         with suppress(RaftError):
@@ -40,7 +42,7 @@ async def finish_sweeps(node: Replica) -> None:
         await node.pulse.wait_until(lambda: node.leads and store_of(node).sweeps.running)
 
 
-async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) -> dict[str, Any]:
+async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bool = False) -> SweepResult:
     """Runs the sweep that begins with `step`. Returns the result of a step, with the count of all steps.
 
     With `background`, returns after the first step. The result then has a `sweep_id` if the sweep continues. A retry
@@ -57,17 +59,18 @@ async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) ->
     else:
         result = await call.replicate(step)
     if "sweep_id" in result:
-        return result if background else await _wait_end(node, dict(result), counted)
+        return result if background else await _wait_end(node, result.copy(), counted)
     number = 0
     while result.get("more"):
         step, number, before = step_after(step, result), number + 1, result[counted]
         result = await _retry(partial(call.replicate, step, step=number))
         if result["ok"]:
-            result = {**result, counted: before + result[counted]}
+            result = result.copy()
+            result[counted] += before
     return result
 
 
-async def wait_old_deletes(call: Call, name: str) -> None:
+async def wait_old_deletes(call: Call[QueueMachine], name: str) -> None:
     """Waits for the deletes of a queue that have no scope. Their last step would erase the settings of the queue."""
     node = call.node()
     if StartSweep.SINCE <= node.machine.version < SWEEP_SCOPE_SINCE:
@@ -78,7 +81,7 @@ async def wait_old_deletes(call: Call, name: str) -> None:
             await _wait_earlier(call, sweep)
 
 
-async def _wait_redrives(call: Call, name: str) -> None:
+async def _wait_redrives(call: Call[QueueMachine], name: str) -> None:
     """Waits for the redrives of a queue. A purge would treat the messages that they have not reached as dead."""
     # Another node may just have acknowledged a redrive.
     store = (await call.linearizable()).store
@@ -88,23 +91,26 @@ async def _wait_redrives(call: Call, name: str) -> None:
             await _wait_earlier(call, sweep)
 
 
-async def _wait_earlier(call: Call, sweep: SweepRecord) -> None:
+async def _wait_earlier(call: Call[QueueMachine], sweep: SweepRecord) -> None:
     """Runs the sweep of another request to its end. Fails at the deadline of `call`, which has had no effect yet."""
     while sweep.id in store_of(call.node()).sweeps.running:
         await call.replicate_without_key(ContinueSweep(sweep.id))
 
 
-async def _wait_end(node: Replica, result: dict[str, Any], counted: str) -> dict[str, Any]:
+async def _wait_end(node: Replica[QueueMachine], result: SweepResult, counted: CountField) -> SweepResult:
     sweep_id = int(result.pop("sweep_id"))
     del result["count"]
     while (sweep := store_of(node).sweeps.get(sweep_id)) is not None:
         if not sweep.is_running:
-            return {**result, counted: sweep.done} | ({"limit": sweep.limit} if sweep.limit else {})
+            result[counted] = sweep.done
+            if sweep.limit:
+                result["limit"] = sweep.limit
+            return result
         await _retry(partial(propose, node, ContinueSweep(sweep_id)))
     raise OutcomeUnknown("the sweep has ended, and its result is no longer stored")
 
 
-async def _retry(attempt: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+async def _retry(attempt: Callable[[], Awaitable[ResultT]]) -> ResultT:
     """Retries a later step. Earlier steps have taken effect, so the only possible failure is `OutcomeUnknown`."""
     clock = asyncio.get_running_loop().time
     until_s = clock() + RETRY_S_MAX

@@ -1,19 +1,18 @@
 """Replicated state of the running and recently ended sweeps. A sweep that needs only one step is not recorded."""
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Literal
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from ..replicated.commands import Delete
+from ..replicated.results import Limit
 from .commands import SweepStep, step_of
 from .scope import NO_SCOPE, SweepScope
 
 #: Maximum number of running sweeps, and of remembered ended sweeps.
 SWEEPS_MAX = 10_000
-
-Limit = Literal["max_messages", "max_bytes"]
 
 
 class SweepRecord(Struct, frozen=True):

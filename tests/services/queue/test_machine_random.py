@@ -7,7 +7,7 @@ from itertools import product
 from typing import Any
 
 from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring, sharded_table
-from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
+from mufakat_server.services.queue.replicated.events import DATES_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
 from tests.services.queue.driver import Driver
 from tests.services.queue.reference_model import ReferenceQueues

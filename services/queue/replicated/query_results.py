@@ -1,0 +1,90 @@
+"""The results of the functions in `queries`. The structs in `services.queue.answers` describe the fields."""
+
+from typing import Literal, NotRequired, TypedDict
+
+#: The name of a message's state in the API.
+StateName = Literal["ready", "in_flight", "delayed", "dead"]
+
+
+class SettingsResult(TypedDict):
+    visibility: float
+    max_deliveries: int
+    max_messages: int
+    max_bytes: int
+    message_ttl: float | None
+    paused: bool
+    max_dead: int
+    max_dead_bytes: int
+    dead_ttl: float | None
+    retry_delay: float
+    retry_factor: float
+    retry_delay_max: float
+    dedup_window: float
+    dead_letter_queue: str | None
+    labels: dict[str, str]
+
+
+class QueueResult(TypedDict):
+    queue: str
+    ready: int
+    held_up: int
+    in_flight: int
+    delayed: int
+    dead: int
+    dead_elsewhere: int
+    oldest_age_s: float | None
+    oldest_running_s: float | None
+    bytes: int
+    dead_bytes: int
+    enqueued_total: int
+    delivered_total: int
+    redelivered_total: int
+    acknowledged_total: int
+    expired_total: int
+    dead_lettered_total: int
+    dead_dropped_total: int
+    purged_total: int
+    moved_total: int
+    skipped_runs_total: int
+    settings: SettingsResult
+
+
+class DescribeResult(QueueResult):
+    exists: bool
+
+
+class FailureResult(TypedDict):
+    ago_s: float
+    consumer: str | None
+    node: str | None
+    reason: str | None
+
+
+class MessageResult(TypedDict):
+    """One message of a peek. `payload` and `headers` are JSON text."""
+
+    msg_id: str
+    payload: bytes
+    priority: int
+    deliveries: int
+    age_s: float
+    due_in_s: float | None
+    expires_in_s: float | None
+    consumer: str | None
+    node: str | None
+    running_s: NotRequired[float]
+    group: NotRequired[str]
+    dedup_id: NotRequired[str]
+    headers: NotRequired[bytes]
+    source: NotRequired[str]
+    failed: NotRequired[FailureResult]
+
+
+class PeekResult(TypedDict):
+    messages: list[MessageResult]
+    next: str | None
+
+
+class FindResult(PeekResult):
+    queue: str
+    state: StateName
