@@ -84,7 +84,7 @@ def check_allow_policy(text: str) -> None:
 
 def _allows(target: Queue, source: str) -> bool:
     """Returns True if `source` may use `target` as its dead-letter queue. A stored policy can be invalid, because
-    the release `34a1b20` did not check it."""
+    nodes with log version 7 did not check it."""
     policy = policy_of(label_of(target, "RedriveAllowPolicy") or "") or {}
     permission, sources = policy.get("redrivePermission"), policy.get("sourceQueueArns")
     if permission == "byQueue":

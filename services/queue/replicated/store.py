@@ -114,8 +114,8 @@ class QueueStore:
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
             if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
-                # The old release `34a1b20` has a bug: a moved message that never expires gets the deadline 0, so
-                # the next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
+                # Nodes with log version 7 have a bug: a moved message that never expires gets the deadline 0, so the
+                # next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
             self.announce_ready(context, queue, 1)
