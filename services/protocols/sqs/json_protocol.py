@@ -29,7 +29,8 @@ class JsonRequest:
         # Estimate the number of strings cheaply, by counting the quotes that do not follow a backslash. A string has
         # two of them, or only one if its text ends in a backslash. So up to twice `STRINGS_MAX` strings can pass.
         if self._body.count(b'"') - self._body.count(b'\\"') > 2 * STRINGS_MAX:
-            raise SqsError("InvalidParameterValue", f"The request has more than {STRINGS_MAX} names and values.")
+            message = f"The request has more than {STRINGS_MAX} names and values; send less at a time."
+            raise SqsError("InvalidParameterValue", message)
         try:
             return decode_body(self._body or b"{}", kind)
         except ApiError as error:

@@ -219,4 +219,4 @@ class SqsResource(web.DynamicResource):
 
 def _too_large(operation: str, limit: int) -> SqsError:
     code = "BatchRequestTooLong" if operation == "SendMessageBatch" else "InvalidParameterValue"
-    return SqsError(code, f"The request is over the limit of {limit} bytes.")
+    return SqsError(code, f"The request is over the limit of {limit} bytes; send less at a time.")

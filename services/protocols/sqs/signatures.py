@@ -77,7 +77,8 @@ def _check_moment(moment: str, day: str, now_s: float) -> None:
     if signed_s is None or not moment.startswith(day):
         raise _incomplete("X-Amz-Date must look like 20261221T080000Z and match the date in the credential.")
     if abs(signed_s - now_s) > CLOCKS_APART_SECONDS_MAX:
-        raise SqsError("SignatureDoesNotMatch", f"Signature expired: {moment} is too far from the time of this node.")
+        message = f"Signature expired: {moment} is too far from the time of this node; check both clocks."
+        raise SqsError("SignatureDoesNotMatch", message)
 
 
 @lru_cache(maxsize=16)

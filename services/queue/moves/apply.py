@@ -40,7 +40,8 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
     if newest is not None and newest.state == "running":
         return {"ok": False, "reason": "under_way", "move_id": str(newest.id)}
     if moves.is_full:
-        return {**quota(f"the group carries out at most {MOVES_MAX} moves at one time; wait for one, or cancel it")}
+        detail = f"at most {MOVES_MAX} moves can run at once; retry later, or cancel a move with /queue/cancel_move"
+        return {**quota(detail)}
     if command.to:
         error = capacity.check({command.to: (0, 0)})
         if error is not None:

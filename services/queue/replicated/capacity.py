@@ -79,16 +79,16 @@ class Capacity:
 
     def _window_error(self, owner: str, limit: str) -> ErrorResult:
         return quota(
-            f"the deduplication ids of {owner} take at most {self._limit[limit]} bytes; retry later, shorten "
-            f"`dedup_window` with /queue/config, or raise `{limit}` with /admin/limits"
+            f"the deduplication ids of {owner} would exceed the limit of {self._limit[limit]} bytes; retry later, "
+            f"shorten `dedup_window` with /queue/config, or raise `{limit}` with /admin/limits"
         )
 
     def _check_text_ids(self, ids: Iterable[str]) -> ErrorResult | None:
         if self._store.dedup_bytes + sum(map(text_id_bytes, ids)) <= TEXT_IDS_BYTES_MAX:
             return None
         return quota(
-            f"all `dedup_id`s that are taken for a window hold at most {TEXT_IDS_BYTES_MAX} bytes; shorten the "
-            "`dedup_window` of their queues with /queue/config, or take ids until the messages are done"
+            f"the deduplication ids of all queues would exceed the limit of {TEXT_IDS_BYTES_MAX} bytes; retry later, "
+            "shorten `dedup_window` with /queue/config, or set `dedup` to `until_done`"
         )
 
     def check_labels(self, before: Labels, after: Labels) -> ErrorResult | None:
@@ -96,13 +96,14 @@ class Capacity:
         grown = size - labels_bytes(before)
         if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:
             return quota(
-                f"the labels of a queue hold at most {LABEL_BYTES_PER_QUEUE_MAX} bytes, of which each takes "
-                f"{LABEL_OVERHEAD_BYTES} beside its texts; let them say less, or take some away by null"
+                f"the labels of this queue would exceed the limit of {LABEL_BYTES_PER_QUEUE_MAX} bytes (each counts "
+                f"as its name, its value and {LABEL_OVERHEAD_BYTES} bytes); shorten the labels, or remove some by "
+                "setting them to null with /queue/config"
             )
         if grown > 0 and self._store.label_bytes + grown > LABEL_BYTES_MAX:
             return quota(
-                f"the labels of all queues together hold at most {LABEL_BYTES_MAX} bytes; take some away by null "
-                "with /queue/config"
+                f"the labels of all queues would exceed the limit of {LABEL_BYTES_MAX} bytes; remove some labels by "
+                "setting them to null with /queue/config"
             )
         return None
 
@@ -111,21 +112,21 @@ class Capacity:
         if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
             return None
         return quota(
-            f"the queues together hold at most {self._limit['bytes_max']} bytes, of which {self._store.dead_bytes} "
-            "are dead letters now; consume or purge some, or raise `bytes_max` with /admin/limits"
+            f"the messages of all queues would exceed the limit of {self._limit['bytes_max']} bytes (dead letters "
+            f"use {self._store.dead_bytes} bytes); consume or purge messages, or raise `bytes_max` with /admin/limits"
         )
 
     def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:
         """Returns the error result for a full queue."""
         if limit == "max_messages":
             return quota(
-                f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "
-                "or purge some, or raise `max_messages` with /queue/config"
+                f"this queue would exceed its limit of {queue.settings.max_messages} messages (dead letters do not "
+                "count); consume or purge messages, or raise `max_messages` with /queue/config"
             )
         return quota(
-            f"this queue holds at most {queue.settings.max_bytes} bytes beside its dead letters, "
-            f"{MESSAGE_OVERHEAD_BYTES} and the payload for each message; consume or purge some, or raise `max_bytes` "
-            "with /queue/config"
+            f"this queue would exceed its limit of {queue.settings.max_bytes} bytes (each message counts as its "
+            f"content and {MESSAGE_OVERHEAD_BYTES} bytes; dead letters do not count); consume or purge messages, or "
+            "raise `max_bytes` with /queue/config"
         )
 
     def check_queues(self, names: Iterable[str]) -> ErrorResult | None:
@@ -135,7 +136,7 @@ class Capacity:
         if not new or len(queues) + len(new) <= self._limit["queues_max"]:
             return None
         return quota(
-            f"the group holds at most {self._limit['queues_max']} queues; delete one that is not in use with "
+            f"the cluster allows at most {self._limit['queues_max']} queues; delete an unused queue with "
             "/queue/delete, or raise `queues_max` with /admin/limits"
         )
 
@@ -147,7 +148,10 @@ class Capacity:
 
 
 def too_many_in_flight(queue: Queue) -> ErrorResult:
-    return quota(f"{len(queue.in_flight)} messages of this queue are with consumers; acknowledge some first")
+    return quota(
+        f"this queue has {len(queue.in_flight)} messages in flight and allows no more; acknowledge some, or "
+        "raise `in_flight_per_queue_max` with /admin/limits"
+    )
 
 
 def quota(detail: str) -> ErrorResult:

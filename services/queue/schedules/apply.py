@@ -50,12 +50,12 @@ def _times(spec: Schedule) -> tuple[str, str, int]:
 def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled) -> ErrorResult | None:
     schedules = store.schedules
     if before is None and len(schedules) >= SCHEDULES_MAX:
-        return quota(f"the group holds at most {SCHEDULES_MAX} schedules; end one with /queue/unschedule")
+        return quota(f"the cluster allows at most {SCHEDULES_MAX} schedules; delete one with /queue/unschedule")
     grown = after.counted_bytes - (0 if before is None else before.counted_bytes)
     if grown > 0 and schedules.bytes + grown > SCHEDULES_BYTES_MAX:
         return quota(
-            f"the schedules together hold at most {SCHEDULES_BYTES_MAX} bytes; end some with /queue/unschedule, or "
-            "let their messages say less"
+            f"all schedules together may use at most {SCHEDULES_BYTES_MAX} bytes; use a smaller payload, or delete "
+            "schedules with /queue/unschedule"
         )
     return None
 

@@ -81,5 +81,5 @@ def _first_of(spec: Schedule) -> int:
     except BadZone as error:
         raise bad_request(f"The field `zone` must be a time zone such as `Europe/Berlin`: {error}.") from None
     if first_ms is None:
-        raise bad_request("The field `cron` never matches a date.")
+        raise bad_request("The field `cron` never matches a date; check its days and months.")
     return first_ms

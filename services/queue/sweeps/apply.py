@@ -20,7 +20,7 @@ from .state import SWEEPS_MAX, SweepRecord
 
 def start_sweep(store: QueueStore, context: ApplyContext, command: StartSweep) -> SweepResult:
     if len(store.sweeps.running) >= SWEEPS_MAX:
-        error = quota(f"the group runs at most {SWEEPS_MAX} purges, deletes and redrives at one time; retry later")
+        error = quota(f"at most {SWEEPS_MAX} purges, deletes and redrives can run at once; retry later")
         return {**error}
     step, has_scope = step_of(command.op, command.fields), context.version >= SWEEP_SCOPE_SINCE
     queue = store.queues.get(step.queue)

@@ -79,7 +79,7 @@ async def test_new_feature_is_rejected_until_all_nodes_are_upgraded(not_upgraded
     ("path", "body", "status", "detail"),
     [
         ("enq", {"value": 1, "headers": {"a": "x" * 65_536}}, 413, "has 65544 bytes of JSON; at most 65536"),
-        ("config", {"labels": {"a": "x" * 200_000}}, 429, "take some away by null"),
+        ("config", {"labels": {"a": "x" * 200_000}}, 429, "setting them to null"),
     ],
 )
 async def test_too_large_headers_and_labels_are_rejected(served, path, body, status, detail):

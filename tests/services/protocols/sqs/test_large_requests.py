@@ -60,7 +60,8 @@ async def test_query_protocol_that_escapes_every_character(sqs):
 async def test_larger_request_is_rejected(sqs, operation, limit):
     status, text = await post(sqs, target(operation), " " * (limit + 1))
 
-    assert (status, json.loads(text)["message"]) == (400, f"The request is over the limit of {limit} bytes.")
+    message = f"The request is over the limit of {limit} bytes; send less at a time."
+    assert (status, json.loads(text)["message"]) == (400, message)
 
 
 async def test_query_protocol_has_the_large_limit_only_for_sends(sqs):
