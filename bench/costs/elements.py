@@ -50,7 +50,7 @@ def _our_bytes(add: str, per_key: int, elements: int) -> float:
 
     def add_all(indexes: range) -> None:
         for first in range(0, len(indexes), _COMMANDS_PER_ENTRY):
-            staged = new_staged(cast(CacheMachine, group.machine.inner).line)
+            staged = new_staged(cast(CacheMachine, group.machine.inner).store.line)
             for index in indexes[first : first + _COMMANDS_PER_ENTRY]:
                 words = _words(add, per_key, index)
                 staged.begin()

@@ -34,14 +34,14 @@ def measure_index(names: list[str]) -> None:
 
 
 def measure_scans(names: list[str], prefixes: Iterable[str]) -> None:
-    store = CacheMachine(lines_max=len(names), bytes_max=1 << 40)
+    machine = CacheMachine(lines_max=len(names), bytes_max=1 << 40)
     for index, name in enumerate(names, 1):
-        store.apply(ApplyContext(index, index), Put(name, b"1", "node1"))
+        machine.apply(ApplyContext(index, index), Put(name, b"1", "node1"))
     for prefix, count in ((prefix, count) for prefix in prefixes for count in (10, 1_000, 10_000)):
         cursor = calls = keys = 0
         started = process_time()
         while cursor or not calls:
-            cursor, page = scan_page(store, ranges_of(0, (b"",), prefix.encode()), cursor, count)
+            cursor, page = scan_page(machine.store, ranges_of(0, (b"",), prefix.encode()), cursor, count)
             calls, keys = calls + 1, keys + len(page)
         each_ms = (process_time() - started) * 1000 / calls
         print(f"MATCH {prefix + '*':5} COUNT {count:<6}: {keys:9,} keys in {calls:7,} calls of {each_ms:5.2f} ms")

@@ -5,7 +5,7 @@ Exclusive, Shared or Invalid. A fill lease is one client's right to compute the 
 """
 
 from collections.abc import Callable
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, Required, TypedDict, TypeVar
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -242,8 +242,24 @@ class End(Struct):
 
 
 _NULL = Raw(b"null")
-#: The result of a read, with `val` as raw JSON.
-Found = dict[str, Any]
+
+
+class Found(TypedDict, total=False):
+    """The outcome of a read. It has the fields of `Hit` if `hit` is true, and otherwise those of `NotFound`."""
+
+    hit: Required[bool]
+    val: Raw
+    state: State
+    version: int
+    source: Source
+    stale: bool
+    lease: int
+    lease_expires_in_s: float
+    filling: bool
+    retry_in_s: float
+    fill: int
+    expired: bool
+    replayed: bool
 
 
 def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:

@@ -15,8 +15,8 @@ from mufakat_server.services.base.node.context import NodeContext
 from . import element_cursors
 from .databases import ESCAPE, is_escaped
 from .replicated.commands import KEYS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, TTL_MS_MAX, Change, ConditionalWrite
-from .replicated.machine import INTEGER_MAX, INTEGER_MIN
 from .replicated.tables.tags import TAGS_PER_LINE_MAX
+from .replicated.writes import INTEGER_MAX, INTEGER_MIN
 from .request_limits import limits_of
 
 #: Maximum number of rows in one response of `/cache/lines` or `/cache/elements`.

@@ -20,7 +20,8 @@ from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCom
 from . import GROUP
 from .databases import stored_prefixes
 from .layouts import type_of
-from .line_listing import current_machine
+from .line_listing import current_store
+from .replicated.machine import CacheMachine
 
 #: A request ends with the batch that reaches this number of keys. The client continues with the cursor.
 SCANNED_KEYS_MAX = 50_000
@@ -79,18 +80,18 @@ class SlowLog(Answer, kw_only=True):
 
 
 @operations.answers("cache.largest", get("/cache/largest"), refuses=READ, example={"prefix": "user:"})
-async def largest(call: Call, body: LargestQuery) -> LargestKeys:
+async def largest(call: Call[CacheMachine], body: LargestQuery) -> LargestKeys:
     """Find the keys with the largest values.
 
     A request scans about 50,000 keys. Other requests run meanwhile, so the sizes are not all from the same moment.
     """
-    machine = await current_machine(call, None)
+    store = await current_store(call, None)
     prefixes = narrowed(stored_prefixes(call.prefixes), body.prefix)
     found: list[SizedKey] = []
     scanned = 0
-    async for keys in in_slices(batches(machine.page, prefixes, body.after, SLICE_SIZE)):
+    async for keys in in_slices(batches(store.page, prefixes, body.after, SLICE_SIZE)):
         now_ms = call.node().cluster_time_ms()
-        lines = [line for line in map(machine.line, keys) if line is not None and machine.is_live(line, now_ms)]
+        lines = [line for line in map(store.line, keys) if line is not None and store.is_live(line, now_ms)]
         best = nlargest(body.limit, lines, key=lambda line: len(line.value))
         found += (SizedKey(line.key, type_of(line.value), len(line.value)) for line in best)
         found = nlargest(body.limit, found, key=lambda each: each.bytes)

@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import suppress
-from typing import Annotated, Any, Literal
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -19,14 +19,14 @@ from mufakat_server.services.base.replicated.replica import Replica
 from . import GROUP
 from .replicated.commands import SetEviction
 from .replicated.eviction import PERMANENT_EVICTED_TOPIC
+from .replicated.eviction_policies import PolicyName
+from .replicated.machine import CacheMachine
+from .replicated.results import SetEvictionResult
 
 #: Interval at which a node of a new cluster checks whether it can set the initial policy.
 POLL_S = 0.05
 
-PolicyName = Annotated[
-    Literal["volatile-first", "noeviction", "volatile-lru", "allkeys-lru"],
-    Meta(description="what a full cache evicts"),
-]
+PolicyField = Annotated[PolicyName, Meta(description="what a full cache evicts")]
 
 logger = get_logger("services.cache.eviction")
 operations = Operations(GROUP)
@@ -37,20 +37,20 @@ class EvictionQuery(Struct, forbid_unknown_fields=True):
 
 
 class EvictionBody(Struct, forbid_unknown_fields=True):
-    policy: PolicyName
+    policy: PolicyField
 
 
 class Eviction(Answer, kw_only=True):
     """The eviction policy in force."""
 
-    policy: PolicyName
+    policy: PolicyField
 
 
 @operations.answers("cache.eviction", get("/cache/eviction"), refuses=READ)
-async def show_eviction(call: Call, body: EvictionQuery) -> Eviction:
+async def show_eviction(call: Call[CacheMachine], body: EvictionQuery) -> Eviction:
     """Show the eviction policy."""
     await call.linearizable()
-    return Eviction(policy=call.node().machine.inner.policy.name)
+    return Eviction(policy=call.node().machine.inner.store.policy.name)
 
 
 @operations.answers(
@@ -60,12 +60,12 @@ async def show_eviction(call: Call, body: EvictionQuery) -> Eviction:
     right="admin",
     example={"policy": "volatile-first"},
 )
-async def set_eviction(call: Call, body: EvictionBody) -> Eviction | NotKept:
+async def set_eviction(call: Call[CacheMachine], body: EvictionBody) -> Eviction | NotKept:
     """Set the eviction policy of the whole cache."""
     return done_of(await set_policy(call, body.policy), Eviction)
 
 
-async def set_policy(call: Call, name: str) -> dict[str, Any]:
+async def set_policy(call: Call[CacheMachine], name: str) -> SetEvictionResult:
     """Replicates the policy and returns the result. Raises the errors of `Call.replicate`."""
     result = await call.replicate(SetEviction(name))
     if result["ok"]:
@@ -73,17 +73,17 @@ async def set_policy(call: Call, name: str) -> dict[str, Any]:
     return result
 
 
-async def set_initial_policy(context: NodeContext, node: Replica) -> None:
+async def set_initial_policy(context: NodeContext, node: Replica[CacheMachine]) -> None:
     """Proposes the policy of this node's settings, until the cache has a policy."""
     name = context.settings.cache_initial_eviction
-    while name and not node.machine.inner.is_policy_set:
+    while name and not node.machine.inner.store.is_policy_set:
         # The group may have no leader yet, or an older log version.
         with suppress(RaftError):
             await propose(node, SetEviction(name, is_initial=True))
         await asyncio.sleep(POLL_S)
 
 
-def watch_evictions(context: NodeContext, node: Replica) -> None:
+def watch_evictions(context: NodeContext, node: Replica[CacheMachine]) -> None:
     metrics, log = context.metrics, SparseLog(logger)
 
     def on_permanent_evicted(event: None) -> None:
@@ -95,5 +95,5 @@ def watch_evictions(context: NodeContext, node: Replica) -> None:
                 advice="raise `bytes_max` or `lines_max`, or choose a policy with `mufakat cache eviction`",
             )
 
-    metrics.cache_eviction_policy.watch(lambda: [((node.machine.inner.policy.name,), 1)])
+    metrics.cache_eviction_policy.watch(lambda: [((node.machine.inner.store.policy.name,), 1)])
     node.subscribe(PERMANENT_EVICTED_TOPIC, on_permanent_evicted)

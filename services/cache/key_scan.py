@@ -13,6 +13,7 @@ from mufakat_server.services.base.api.call import Call
 from .local.coherence import Coherence
 from .reading import barrier, wait_released, wait_settled
 from .replicated.line import Line, Transition
+from .replicated.machine import CacheMachine
 from .replicated.store import TRANSITION_TOPIC, LineStore
 
 #: Returns the next keys after the given key, in sorted order. An empty page is the last one.
@@ -22,7 +23,7 @@ Pages = Callable[[LineStore, str], list[str]]
 class KeyScan:
     """One listing. Its methods raise `RaftError` if the group has no leader."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: Call[CacheMachine]) -> None:
         self._call = call
         self._node = call.node()
         self._coherence = call.context.parts[Coherence]
@@ -41,7 +42,7 @@ class KeyScan:
 
         Other requests run between two pages. The listing follows their changes, so it shows the state at its end.
         """
-        store, after = await self._call.linearizable(), ""
+        store, after = (await self._call.linearizable()).store, ""
         found: dict[str, None] = {}
 
         def follow(transitions: Iterable[Transition]) -> None:
@@ -76,14 +77,14 @@ class KeyScan:
     async def _find(self, find: Callable[[LineStore], list[str]]) -> list[str]:
         """Calls `find`. If a key seems to have expired, lets the log confirm the time and calls `find` again."""
         await wait_settled(self._call)
-        store, now_ms = self._coherence.machine, self._node.cluster_time_ms()
+        store, now_ms = self._coherence.store, self._node.cluster_time_ms()
         keys = find(store)
         if self._time_ms > -inf or all(store.line_at(key, now_ms) for key in keys):
             return keys
         self._time_ms = await barrier(self._call)
         await wait_settled(self._call)
-        return find(self._coherence.machine)
+        return find(self._coherence.store)
 
     def _lines(self, keys: Iterable[str]) -> list[Line]:
-        line_at = self._coherence.machine.line_at
+        line_at = self._coherence.store.line_at
         return [line for key in keys if (line := line_at(key, self._time_ms)) is not None]

@@ -25,33 +25,33 @@ from .local.invalidations import pending_of
 from .reading import wait_settled
 from .replicated.line import Line
 from .replicated.machine import CacheMachine
+from .replicated.store import LineStore
 
 #: Maximum total length of the keys of a page. They must fit into one query to the leader.
 PAGE_CHARACTERS_MAX = 1 << 20
 
 
-async def row_of(call: Call, key: str) -> Row | None:
-    machine = await current_machine(call, [key])
-    rows = await _with_pending(call.context, _rows(call.context, machine, [key]))
+async def row_of(call: Call[CacheMachine], key: str) -> Row | None:
+    store = await current_store(call, [key])
+    rows = await _with_pending(call.context, _rows(call.context, store, [key]))
     return rows[0] if rows else None
 
 
-async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
+async def page_of(call: Call[CacheMachine], query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
-    machine = await current_machine(call, None)
+    store = await current_store(call, None)
     prefixes = narrowed(stored_prefixes(call.prefixes), query.prefix)
-    keys, more = await search(machine.page, prefixes, query.after, query.limit, query.contains, _shown)
+    keys, more = await search(store.page, prefixes, query.after, query.limit, query.contains, _shown)
     fitting = bisect_right(list(accumulate(map(len, keys))), PAGE_CHARACTERS_MAX)
     if fitting < len(keys):
         keys, more = keys[:fitting], keys[fitting - 1]
-    return await _with_pending(call.context, _rows(call.context, machine, keys)), more
+    return await _with_pending(call.context, _rows(call.context, store, keys)), more
 
 
-async def current_machine(call: Call, keys: list[str] | None) -> CacheMachine:
+async def current_store(call: Call[CacheMachine], keys: list[str] | None) -> LineStore:
     await call.linearizable()
     await wait_settled(call, keys)
-    machine: CacheMachine = call.node().machine.inner
-    return machine
+    return call.node().machine.inner.store
 
 
 def _shown(name: str) -> str:
@@ -66,12 +66,12 @@ async def _with_pending(context: NodeContext, rows: list[Row]) -> list[Row]:
     return rows
 
 
-def _rows(context: NodeContext, machine: CacheMachine, keys: Iterable[str]) -> list[Row]:
+def _rows(context: NodeContext, store: LineStore, keys: Iterable[str]) -> list[Row]:
     """Returns the rows of the keys that exist. Checks expiry against the current time, because the state machine's
     clock advances only when an entry is applied."""
     now_ms = context.nodes[GROUP].cluster_time_ms()
-    found = filter(None, map(machine.line, keys))
-    return [_row(context, line, machine.deadline_of(line), now_ms) for line in found if machine.is_live(line, now_ms)]
+    found = filter(None, map(store.line, keys))
+    return [_row(context, line, store.deadline_of(line), now_ms) for line in found if store.is_live(line, now_ms)]
 
 
 def _row(context: NodeContext, found: Line, deadline_ms: int | None, now_ms: int) -> Row:

@@ -7,7 +7,7 @@ for reads, `line_listing` for lists of lines, and `watching` for change events.
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any, TypeVar, get_args
+from typing import TypeVar, get_args
 
 import msgspec
 from msgspec import UNSET, Raw
@@ -40,6 +40,8 @@ from .reading import find, read_many, read_one, read_rows
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from .replicated.line import Invalidated as InvalidatedLines
+from .replicated.machine import CacheMachine
+from .replicated.results import ConditionalWriteResult
 from .watching import EVENTS, watch_changes
 from .writing import WriteBatcher, write
 
@@ -51,7 +53,12 @@ Done = TypeVar("Done")
 cache = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: Replica) -> None:
+class CommitResult(ConditionalWriteResult):
+    #: The number of keys in the request's `delete` that existed.
+    deleted: int
+
+
+def attach(context: NodeContext, node: Replica[CacheMachine]) -> None:
     """Sets up the node's local cache and the leader's tracking of invalidations. Runs before any entry is applied."""
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
@@ -63,7 +70,7 @@ def attach(context: NodeContext, node: Replica) -> None:
     watch_evictions(context, node)
 
 
-def _attach_parts(context: NodeContext, node: Replica, coherence: Coherence) -> None:
+def _attach_parts(context: NodeContext, node: Replica[CacheMachine], coherence: Coherence) -> None:
     """Sets up the handling of reads that wait for a missing value, the handling of watches, and the metrics."""
     metrics = context.metrics
     asker = f"{context.node_id}:{context.boot}"
@@ -72,10 +79,10 @@ def _attach_parts(context: NodeContext, node: Replica, coherence: Coherence) -> 
     renewals = context.parts[Renewals] = Renewals(node, context.background)
     node.count_waiting = lambda: fills.waiting + renewals.count + len(changes)
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])
-    metrics.cache_fill_leases.watch(lambda: [((), coherence.machine.statistics().fill_leases)])
+    metrics.cache_fill_leases.watch(lambda: [((), coherence.store.statistics().fill_leases)])
     metrics.cache_fill_waiting.watch(lambda: [((), fills.waiting)])
     metrics.cache_leases_granted_total.watch(lambda: [((), fills.granted)])
-    metrics.cache_tags.watch(lambda: [((), coherence.machine.statistics().tags)])
+    metrics.cache_tags.watch(lambda: [((), coherence.store.statistics().tags)])
     metrics.cache_watching.watch(lambda: [((), len(changes))])
     hits, misses = metrics.cache_hit_total.labels(), metrics.cache_miss_total.labels()
     context.history.watch(("cache.hits_per_s", "cache.misses_per_s"), Rates(lambda: (hits.value, misses.value)))
@@ -94,7 +101,7 @@ def _attach_parts(context: NodeContext, node: Replica, coherence: Coherence) -> 
     refuses=(*WRITE, "version_mismatch", "lease_lost"),
     example=_KEY | {"val": _VALUE},
 )
-async def put(call: Call, body: bodies.PutBody) -> answers.Written | NotKept:
+async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written | NotKept:
     """Write a value. With `if_version`, write only if the key has that version."""
     context = call.context
     key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
@@ -105,7 +112,7 @@ async def put(call: Call, body: bodies.PutBody) -> answers.Written | NotKept:
 @cache.answers(
     "cache.get", post("/cache/get"), refuses=(*WRITE, "stopping"), right="reader", example=_KEY
 )
-async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw:
+async def get_value(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw:
     """Read a value.
 
     The read is linearizable, even if this node serves it from its own memory. If the key is missing and `wait` or
@@ -119,7 +126,7 @@ async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.
 
 
 @cache.answers("cache.read", get("/cache/read"), refuses=WRITE, has_head=False, example=_KEY)
-async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotFound | Raw:
+async def read(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Read | answers.NotFound | Raw:
     """Read a value with `GET`."""
     held = find(call, body)
     if held is not None:
@@ -130,7 +137,7 @@ async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotF
 @cache.answers(
     "cache.renew", post("/cache/renew"), refuses=WRITE, example=_KEY | {"lease": 9, "lease_ttl": 10}
 )
-async def renew(call: Call, body: bodies.RenewBody) -> answers.Renewed | answers.LeaseEnded:
+async def renew(call: Call[CacheMachine], body: bodies.RenewBody) -> answers.Renewed | answers.LeaseEnded:
     """Renew a fill lease.
 
     With `wait`, the request stays open for that time, or until the lease ends. If the client disconnects meanwhile,
@@ -147,7 +154,7 @@ async def renew(call: Call, body: bodies.RenewBody) -> answers.Renewed | answers
 @cache.answers(
     "cache.delete", post("/cache/delete"), refuses=(*WRITE, "version_mismatch", "lease_lost"), example=_KEY
 )
-async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKept:
+async def delete(call: Call[CacheMachine], body: bodies.DeleteBody) -> answers.Deleted | NotKept:
     """Remove a value. With `if_version`, remove it only if it has that version."""
     key = bodies.key_of(call.context, body.key)
     return await _write(call, Delete(key, body.if_version, body.lease), answers.Deleted)
@@ -159,7 +166,7 @@ async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKe
     refuses=(*WRITE, "not_an_integer", "out_of_range"),
     example={"key": "visits", "by": 1},
 )
-async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
+async def incr(call: Call[CacheMachine], body: bodies.IncrBody) -> answers.Counted | NotKept:
     """Add to an integer. A missing key counts as 0."""
     context = call.context
     key = bodies.key_of(context, body.key, is_new=True)
@@ -172,7 +179,7 @@ async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
 @cache.answers(
     "cache.mget", post("/cache/mget"), refuses=(*READ, "quota"), right="reader", example={"keys": ["a", "b"]}
 )
-async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
+async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items:
     """Read several values.
 
     The read is atomic. Unlike a single read, this request never grants a lease to compute a missing value. A node
@@ -190,7 +197,7 @@ async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
     refuses=(*WRITE, "version_mismatch"),
     example={"items": [{"key": "a", "val": 1}, {"key": "b", "val": 2}]},
 )
-async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKept:
+async def mput(call: Call[CacheMachine], body: bodies.PutManyBody) -> answers.Written | NotKept:
     """Write several values atomically.
 
     The request takes one log entry, unless it is large.
@@ -209,7 +216,7 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
     refuses=(*WRITE, "version_mismatch"),
     example={"if_versions": {"a": 0}, "items": [{"key": "b", "val": 2}], "delete": ["c"]},
 )
-async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | NotKept:
+async def commit(call: Call[CacheMachine], body: bodies.CommitBody) -> answers.Committed | NotKept:
     """Write and remove several values atomically.
 
     The request takes one log entry, unless it is large.
@@ -217,12 +224,13 @@ async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | Not
     command = bodies.conditional_write_of(call.context, body)
     result = await write(call, command, bodies.size_of(body.items, *body.delete, *body.if_versions))
     if "found" in result:
-        result = {**result, "deleted": sum(result["found"][len(body.items) :])}
+        counted: CommitResult = {**result, "deleted": sum(result["found"][len(body.items) :])}
+        return done_of(counted, answers.Committed)
     return done_of(result, answers.Committed)
 
 
 @cache.answers("cache.invalidate", post("/cache/invalidate"), refuses=WRITE, example={"tag": "users"})
-async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalidated | NotKept:
+async def invalidate(call: Call[CacheMachine], body: bodies.InvalidateBody) -> answers.Invalidated | NotKept:
     """Remove all values that have a tag.
 
     The request takes one log entry.
@@ -235,12 +243,12 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
     return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
 
 
-async def _write(call: Call, command: Any, done: type[Done]) -> Done | NotKept:
+async def _write(call: Call[CacheMachine], command: Delete | Incr, done: type[Done]) -> Done | NotKept:
     return done_of(await write(call, command), done)
 
 
 @cache.answers("cache.elements", get("/cache/elements"), refuses=WRITE, has_head=False, example=_KEY)
-async def elements(call: Call, body: bodies.ElementsQuery) -> answers.Elements | answers.NoCollection:
+async def elements(call: Call[CacheMachine], body: bodies.ElementsQuery) -> answers.Elements | answers.NoCollection:
     """Read a page of a Redis hash, list, set, sorted set or stream.
 
     A page has at most 256 KiB of data. An element is cut if it exceeds its share, which is 256 KiB divided by
@@ -248,7 +256,7 @@ async def elements(call: Call, body: bodies.ElementsQuery) -> answers.Elements |
     """
     key = bodies.key_of(call.context, body.key)
     check_cursor(body.cursor)
-    row = call.context.parts[Coherence].machine.line(key) if body.stale_ok else (await read_rows(call, [key]))[key]
+    row = call.context.parts[Coherence].store.line(key) if body.stale_ok else (await read_rows(call, [key]))[key]
     stale = body.stale_ok or UNSET
     if row is None or isinstance(row.value, bytes) or row.value.kind == BITMAP:
         return answers.NoCollection(stale=stale)
@@ -256,14 +264,14 @@ async def elements(call: Call, body: bodies.ElementsQuery) -> answers.Elements |
 
 
 @cache.answers("cache.line", get("/cache/line"), refuses=READ, example=_KEY)
-async def line(call: Call, body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
+async def line(call: Call[CacheMachine], body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
     """Show the metadata of one cache line, and which nodes cache it."""
     row = await row_of(call, bodies.key_of(call.context, body.key))
     return answers.NoLine() if row is None else msgspec.convert(row, answers.LineShown, from_attributes=True)
 
 
 @cache.answers("cache.lines", get("/cache/lines"), refuses=READ, example={"prefix": "user:"})
-async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
+async def lines(call: Call[CacheMachine], body: bodies.LinesQuery) -> answers.Listed:
     """List cache lines.
 
     Expired and invalidated lines are skipped, so a page may have fewer than `limit` rows even if more pages follow.
@@ -280,7 +288,7 @@ async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
     refuses=("quota", *get_args(answers.EndReason)),
     example={"prefix": "user:"},
 )
-async def watch(call: Call, body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
+async def watch(call: Call[CacheMachine], body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
     """Watch the changes of one key, or of all keys with a prefix.
 
     This node sends each change when it applies the change.

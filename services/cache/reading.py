@@ -11,11 +11,10 @@ had when the `Fill` was applied, even if this node's replica has a newer value b
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
-from typing import Any
 
 from msgspec import Raw, Struct
 from msgspec.structs import replace
@@ -26,8 +25,9 @@ from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.command import Command, ResultT
 
-from .answers import Item, hit_of, item_of
+from .answers import Found, Item, hit_of, item_of
 from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
 from .layouts import json_of
 from .local.coherence import Coherence
@@ -36,6 +36,8 @@ from .local.lines import LocalLine
 from .replicated.collection import Collection
 from .replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from .replicated.line import Line
+from .replicated.machine import CacheMachine
+from .replicated.results import ReadResult
 from .request_limits import limits_of
 
 #: One response of `/cache/mget` may have this many bytes of values, even if the limit of a command is lower.
@@ -56,12 +58,14 @@ RETRY_S_MAX = 1.0
 #: From this log version on, every possible leader releases responses in log order (docs/coherence.md).
 ORDERED_SINCE = 9
 
-_ABSENT = {"hit": False, "val": None, "state": "I"}
+_ABSENT: Found = {"hit": False, "state": "I"}
+#: Stands in for a fill of a key that is certainly missing.
+_NOT_FILLED: ReadResult = {"hit": False, "val": None, "state": "I"}
 #: A placeholder result for a local hit. It is used only to count the hit in the metrics.
-_HELD = {"hit": True}
+_HELD: Found = {"hit": True}
 
 
-def find(call: Call, asked: ReadBody) -> LocalLine | None:
+def find(call: Call[CacheMachine], asked: ReadBody) -> LocalLine | None:
     """Returns the line if the read is a local hit, otherwise None. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
     _check_lease_read(call, asked)
@@ -72,7 +76,7 @@ def find(call: Call, asked: ReadBody) -> LocalLine | None:
     return held
 
 
-async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
+async def read_one(call: Call[CacheMachine], asked: ReadBody) -> Found:
     """Reads a key for which `find` had no local hit. Returns the result with `val` as raw JSON."""
     context = call.context
     key = key_of(context, asked.key)
@@ -82,7 +86,7 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     elif asked.stale_ok:
         result = _read_stale(coherence, key)
     elif await _absent(call, coherence, [key]):
-        result = dict(_ABSENT)
+        result = _ABSENT
     else:
         result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
     _count_reads(context, [result])
@@ -92,7 +96,7 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     return result
 
 
-async def read_many(call: Call, asked: KeysBody) -> list[Item]:
+async def read_many(call: Call[CacheMachine], asked: KeysBody) -> list[Item]:
     """Reads several keys atomically. Raises `ApiError` (413) if the values are too large in total."""
     context = call.context
     keys = [key_of(context, key, "keys") for key in asked.keys]
@@ -129,16 +133,16 @@ class SupersededLine(Struct, frozen=True):
 Row = Line | SupersededLine
 
 
-async def read_rows(call: Call, keys: Iterable[str]) -> dict[str, Row | None]:
+async def read_rows(call: Call[CacheMachine], keys: Iterable[str]) -> dict[str, Row | None]:
     """Reads the keys atomically. A missing key maps to None."""
     coherence = call.context.parts[Coherence]
     rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
     results = await _read_through_log(call, coherence, [key for key, row in rows.items() if row is None])
     for key, result in results.items():
-        if result["hit"]:
-            value, version = result["val"], result["version"]
+        if (value := result["val"]) is not None:
+            version = result["version"]
             coherence.grant(key, version)
-            line = coherence.machine.line(key)
+            line = coherence.store.line(key)
             rows[key] = line if line is not None and line.version == version else SupersededLine(value, version)
     if results and len(rows) > 1:
         rows |= await _read_together(call, coherence, rows)
@@ -146,9 +150,9 @@ async def read_rows(call: Call, keys: Iterable[str]) -> dict[str, Row | None]:
     return rows
 
 
-async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[str, dict[str, Any]]:
+async def _read_through_log(call: Call[CacheMachine], coherence: Coherence, keys: list[str]) -> dict[str, ReadResult]:
     """Reads keys that had no local hit."""
-    results = {key: dict(_ABSENT) for key in await _absent(call, coherence, keys)}
+    results = dict.fromkeys(await _absent(call, coherence, keys), _NOT_FILLED)
     missing = [key for key in keys if key not in results]
     step = min(KEYS_MAX, 1 + FILLED_CHARACTERS_MAX // (1 + max(map(len, missing), default=0)))
     for first in range(0, len(missing), step):
@@ -157,16 +161,18 @@ async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -
     return results
 
 
-async def _read_together(call: Call, coherence: Coherence, keys: Iterable[str]) -> dict[str, Line | None]:
+async def _read_together(
+    call: Call[CacheMachine], coherence: Coherence, keys: Iterable[str]
+) -> dict[str, Line | None]:
     """Reads keys again, all from one state of the replica. Call this after `_read_through_log`, which has made the
     replica current. Returns nothing if the leader may run an older release."""
     await wait_settled(call, keys)
-    node, machine = call.node(), coherence.machine
+    node, store = call.node(), coherence.store
     if node.machine.version < ORDERED_SINCE:
         return {}
-    lines = {key: machine.line(key) for key in keys}
-    expired = [key for key, line in lines.items() if line is None and machine.has(key)]
-    if expired and machine.large is not None:
+    lines = {key: store.line(key) for key in keys}
+    expired = [key for key, line in lines.items() if line is None and store.has(key)]
+    if expired and store.large is not None:
         # The large commit may extend the life of these lines. A fill waits for its outcome.
         if any(result["hit"] for result in (await _read_through_log(call, coherence, expired)).values()):
             return await _read_together(call, coherence, keys)
@@ -178,20 +184,22 @@ async def _read_together(call: Call, coherence: Coherence, keys: Iterable[str]) 
     return lines
 
 
-async def wait_settled(call: Call, keys: Iterable[str] | None = None) -> None:
+async def wait_settled(call: Call[CacheMachine], keys: Iterable[str] | None = None) -> None:
     """Waits while the replica has only a part of a large commit, and lacks one of `keys` (by default, any key).
 
     Raises:
         RaftError: the log has stopped.
     """
     node, since_ms = call.node(), call.node().now_ms()
-    while (unsettled := node.machine.inner.unsettled) and (keys is None or not unsettled.keys().isdisjoint(keys)):
+    while unsettled := node.machine.inner.store.unsettled:
+        if keys is not None and unsettled.keys().isdisjoint(keys):
+            return
         if node.closed or node.deadlines.is_stuck(since_ms, node.config.request_timeout_ms, node.now_ms()):
             raise node.closed or node.why_no_leader()
         await asyncio.sleep(SETTLED_POLL_S)
 
 
-async def wait_released(call: Call, index: int) -> None:
+async def wait_released(call: Call[CacheMachine], index: int) -> None:
     """Waits until a client may see the replica's state at `index`, because no node can serve an older value.
 
     Raises:
@@ -209,15 +217,14 @@ async def wait_released(call: Call, index: int) -> None:
         raise NoLeader("no leader confirmed the read in time; try again shortly") from None
 
 
-async def barrier(call: Call) -> int:
+async def barrier(call: Call[CacheMachine]) -> int:
     """Returns the current cluster time, once no node can serve a line that was removed or has expired by then."""
     if call.node().machine.version < Barrier.SINCE:
         return call.node().cluster_time_ms()
-    time_ms: int = (await _replicate_read(call, Barrier()))["time_ms"]
-    return time_ms
+    return (await _replicate_read(call, Barrier()))["time_ms"]
 
 
-async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
+async def _replicate_read(call: Call[CacheMachine], command: Command[ResultT]) -> ResultT:
     """Replicates a read command and returns its result. Retries after an unknown outcome, which is safe for reads."""
     retries = 0
     while True:
@@ -231,7 +238,7 @@ async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dic
                 raise
 
 
-def _check_lease_read(call: Call, asked: ReadBody) -> None:
+def _check_lease_read(call: Call[CacheMachine], asked: ReadBody) -> None:
     """Validates a read that may take a fill lease. Raises `ApiError` (400, 403)."""
     if not asked.uses_fill_lease:
         if asked.fill is not None:
@@ -245,7 +252,7 @@ def _check_lease_read(call: Call, asked: ReadBody) -> None:
         raise refused("forbidden", "A fill lease requires a token with the role `client`; read without `wait`.")
 
 
-async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
+async def _read_with_lease(call: Call[CacheMachine], asked: ReadBody, key: str) -> Found:
     """Reads a key. If the key is missing, takes its fill lease or waits for the lease holder."""
     context = call.context
     lines = context.parts[FillCoordinator]
@@ -257,38 +264,48 @@ async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, A
     if result["hit"]:
         return _filled(context.parts[Coherence], key, result)
     left_s = max(0, result["lease_expires_ms"] - call.node().cluster_time_ms()) / 1000
-    more: dict[str, Any] = {name: result[name] for name in ("replayed", "fill", "expired") if name in result}
+    found: Found
     if "lease" in result:
-        return {**_ABSENT, "lease": result["lease"], "lease_expires_in_s": left_s, **more}
-    return {**_ABSENT, "filling": True, "retry_in_s": min(left_s, RETRY_S_MAX), **more}
+        found = {**_ABSENT, "lease": result["lease"], "lease_expires_in_s": left_s}
+    else:
+        found = {**_ABSENT, "filling": True, "retry_in_s": min(left_s, RETRY_S_MAX)}
+    if "replayed" in result:
+        found["replayed"] = result["replayed"]
+    if "fill" in result:
+        found["fill"] = result["fill"]
+    if "expired" in result:
+        found["expired"] = result["expired"]
+    return found
 
 
-def _read_stale(coherence: Coherence, key: str) -> dict[str, Any]:
+def _read_stale(coherence: Coherence, key: str) -> Found:
     """Reads `key` from this node's replica and marks the result as stale. The line is not cached for later reads."""
-    held = coherence.machine.line(key)
+    held = coherence.store.line(key)
     if held is None:
         return {**_ABSENT, "stale": True}
     return {**hit_of(coherence, held), "source": "replica", "stale": True}
 
 
-async def _absent(call: Call, coherence: Coherence, keys: list[str]) -> list[str]:
+async def _absent(call: Call[CacheMachine], coherence: Coherence, keys: list[str]) -> list[str]:
     """Returns the keys that are certainly missing, with one ReadIndex round. The other keys need a fill."""
-    asked = [key for key in keys if not coherence.machine.has(key)]
+    asked = [key for key in keys if not coherence.store.has(key)]
     if not asked:
         return []
     await call.linearizable()
     return [key for key in asked if coherence.is_surely_absent(key)]
 
 
-def _filled(coherence: Coherence, key: str, result: dict[str, Any], share: int = 1) -> dict[str, Any]:
+def _filled(coherence: Coherence, key: str, result: ReadResult, share: int = 1) -> Found:
     """Lets this node serve the version that a fill returned. Returns the result with `val` as raw JSON."""
-    if not result["hit"]:
-        return result
-    coherence.grant(key, result["version"])
-    return {**result, "val": Raw(json_of(result["val"], share))}
+    if (value := result["val"]) is None:
+        return _ABSENT
+    version = result["version"]
+    coherence.grant(key, version)
+    raw = Raw(json_of(value, share))
+    return {"hit": True, "val": raw, "state": result["state"], "version": version, "source": result["source"]}
 
 
-def _count_reads(context: NodeContext, results: list[dict[str, Any]]) -> None:
+def _count_reads(context: NodeContext, results: Sequence[Found | ReadResult]) -> None:
     """Updates the read metrics. Every read that finds its key counts as a hit, even if it needed a fill."""
     hits = sum(1 for result in results if result["hit"])
     context.metrics.served.cache_reads += len(results)

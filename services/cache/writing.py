@@ -9,7 +9,7 @@ Batching helps because most of the cost is per entry, not per value: a disk reco
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, overload
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.shielding import shield
@@ -20,8 +20,10 @@ from mufakat_server.services.base.replicated.envelope import propose
 
 from . import GROUP
 from .local.coherence import Coherence
-from .replicated.commands import KEYS_MAX, ConditionalWrite, Piece, Put, PutItem, PutMany
+from .replicated.commands import KEYS_MAX, ConditionalWrite, Delete, Incr, Joined, Piece, Put, PutItem, PutMany
 from .replicated.directory import M
+from .replicated.machine import CacheMachine
+from .replicated.results import ConditionalWriteResult, WriteResult
 from .replicated.uploads import in_pieces
 from .request_limits import LARGE_REQUESTS_SINCE, limits_of
 
@@ -34,8 +36,14 @@ WHOLE_BYTES_MAX = 1536 << 10
 #: A piece is sent up to this many times if its outcome is unknown.
 PIECE_ATTEMPTS_MAX = 4
 
+WriteCommand = Put | PutMany | ConditionalWrite | Delete | Incr
 
-async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
+
+@overload
+async def write(call: Call[CacheMachine], command: ConditionalWrite, size: int = 0) -> ConditionalWriteResult: ...
+@overload
+async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) -> WriteResult: ...
+async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) -> WriteResult:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
     serve the written values locally. Pass the total `size` of its keys, values and tags if it may be large."""
     # This call raises if this node's cache data is damaged. In that case there is no `WriteBatcher` to look up.
@@ -45,15 +53,16 @@ async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
         raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The write has {size} bytes") + ".")
     if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:
         return _on_result(context, command, await _write_in_pieces(call, command))
+    store = machine.inner.store
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
     # During a large commit, the leader may hold back the write of one key, and with it the whole batch.
-    may_batch = is_plain and call.given_key is None and machine.inner.large is None and not call.is_behind_others()
+    may_batch = is_plain and call.given_key is None and store.large is None and not call.is_behind_others()
     while True:
         try:
-            if may_batch:
+            if may_batch and type(command) is Put:
                 item = (command.key, command.value, command.ttl_ms, None)
-                answer = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
-                return await shield(answer)
+                result = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
+                return await shield(result)
             write_batcher.close()
             return _on_result(context, command, await call.replicate(command))
         except Reserved:
@@ -63,18 +72,20 @@ async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
             may_batch = False
 
 
-async def _write_in_pieces(call: Call, command: Put | PutMany | ConditionalWrite) -> dict[str, Any]:
+async def _write_in_pieces(call: Call[CacheMachine], command: WriteCommand) -> WriteResult:
     """Only the last entry has an effect, so only that one has the idempotency key."""
     for part in in_pieces(call.context.new_waiter_id(), command):
-        if type(part) is Piece and not (result := await _send_piece(call, part))["ok"]:
+        if isinstance(part, Joined):
+            joined = part
+        elif not (result := await _send_piece(call, part))["ok"]:
             return result
     while True:
         # Waiting is cheaper than a new upload. The leader delays each rejection.
         with suppress(Reserved):
-            return await call.replicate_at(call.node(), part, command)
+            return await call.replicate_at(call.node(), joined, command)
 
 
-async def _send_piece(call: Call, piece: Piece) -> dict[str, Any]:
+async def _send_piece(call: Call[CacheMachine], piece: Piece) -> WriteResult:
     for _ in range(PIECE_ATTEMPTS_MAX):
         with suppress(OutcomeUnknown):
             return await call.replicate_without_key(piece)
@@ -97,7 +108,7 @@ class WriteBatcher:
         if self._open is not None:
             self._propose(self._open)
 
-    def write(self, item: PutItem, deadline_ms: int = 0) -> "asyncio.Future[dict[str, Any]]":
+    def write(self, item: PutItem, deadline_ms: int = 0) -> "asyncio.Future[WriteResult]":
         """Adds a write to the open batch, and returns a future with the result or an error of `Call.replicate`.
 
         All writers of the batch share the future, so await it through `shield`.
@@ -109,7 +120,7 @@ class WriteBatcher:
             asyncio.get_running_loop().call_soon(self._propose, entry)
         entry.bytes += len(item[0]) + len(item[1])
         entry.items[item[0]] = item
-        return entry.answer
+        return entry.result
 
     def _propose(self, entry: "_Batch") -> None:
         if self._open is not entry:
@@ -121,17 +132,17 @@ class WriteBatcher:
             key, value, ttl_ms, _, *rest = items[0]
             command = Put(key, value, node_id, ttl_ms, tags=rest[0] if rest else ())
         try:
-            answer = propose(self._context.nodes[GROUP], command, deadline_ms=entry.deadline_ms)
+            result = propose(self._context.nodes[GROUP], command, deadline_ms=entry.deadline_ms)
         except Exception as error:
             entry.fail(error)
         else:
-            self._context.background.start("write values", self._settle(entry, command, answer))
+            self._context.background.start("write values", self._settle(entry, command, result))
 
     async def _settle(
-        self, entry: "_Batch", command: Put | PutMany, answer: Coroutine[Any, Any, dict[str, Any]]
+        self, entry: "_Batch", command: Put | PutMany, result: Coroutine[Any, Any, WriteResult]
     ) -> None:
         try:
-            entry.answer.set_result(_on_result(self._context, command, await answer))
+            entry.result.set_result(_on_result(self._context, command, await result))
         except asyncio.CancelledError:
             entry.fail(OutcomeUnknown("this node stopped before the outcome was known"))
             raise
@@ -140,18 +151,18 @@ class WriteBatcher:
 
 
 class _Batch:
-    __slots__ = ("answer", "bytes", "deadline_ms", "items")
+    __slots__ = ("bytes", "deadline_ms", "items", "result")
 
     def __init__(self, deadline_ms: int) -> None:
         self.deadline_ms = deadline_ms
         self.items: dict[str, PutItem] = {}
         self.bytes = 0
-        self.answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
+        self.result: asyncio.Future[WriteResult] = asyncio.get_running_loop().create_future()
 
     def fail(self, error: Exception) -> None:
-        self.answer.set_exception(error)
+        self.result.set_exception(error)
         # All writers may have left. Retrieving the error keeps asyncio from logging it as a bug.
-        self.answer.exception()
+        self.result.exception()
 
     def fits(self, item: PutItem, deadline_ms: int) -> bool:
         return (
@@ -162,16 +173,16 @@ class _Batch:
         )
 
 
-def _on_result(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
+def _on_result(context: NodeContext, command: WriteCommand, result: WriteResult) -> WriteResult:
     """Updates the metrics and lets this node serve the written values locally. Call this when the result arrives."""
-    if answer["ok"]:
+    if result["ok"]:
         if isinstance(command, ConditionalWrite | PutMany):
             keys = [each[0] for each in (command.changes if isinstance(command, ConditionalWrite) else command.items)]
         else:
             keys = [command.key]
         context.metrics.served.cache_writes += len(keys)
-        if answer.get("state") == M:
-            context.parts[Coherence].grant_all(keys, answer["version"])
-    elif answer["reason"] == "lease_lost":
+        if result.get("state") == M:
+            context.parts[Coherence].grant_all(keys, result["version"])
+    elif result["reason"] == "lease_lost":
         context.metrics.cache_leases_lost_total.add()
-    return answer
+    return result

@@ -7,27 +7,27 @@ rules:
 - Each log entry frees up to `SWEPT_PER_ENTRY_MAX` expired or invalidated lines, however small its command is.
 """
 
-from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.replicated.eviction import EVICTED_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.cache.replicated.tables.lru_order import RecentLines
 
 from .conversion import Conversion
 
-#: `_admission`, `_pinned` and `field_deadlines` refer to tables of `_lines`, so they must move with those tables.
-MACHINE = Conversion(
+MACHINE = Conversion(replaced=("_handlers", "limits", "store"))
+#: `admission`, `pinned` and `field_deadlines` refer to tables of `lines`, so they must move with those tables.
+STORE = Conversion(
     moved=(
-        "_admission", "_deadlines", "_directories", "_evictable", "_evicted", "_expired", "_fill_leases", "_is_spent",
-        "_keys", "_line_changes_left", "_net_added", "_pinned", "_tags", "_time_ms", "by_checksum", "field_deadlines",
+        "admission", "by_checksum", "deadlines", "directories", "evictable", "evicted", "expired", "field_deadlines",
+        "fill_leases", "is_spent", "keys", "line_changes_left", "net_added", "pinned", "tags", "time_ms",
     ),
-    replaced=("_handlers", "_limit", "_lines", "_tag_bytes", "limits"),
+    replaced=("in_force", "limits", "limits_evictions", "lines", "sweeps_by_command", "tag_bytes"),
     unused=(
-        "_is_frozen", "_late_locks", "_removals", "_sender_results", "_spared_from", "_uploads", "is_policy_set",
-        "key_events", "large", "offsets", "outages_ms", "policy", "precomputed", "replies", "scripts",
-        "subscriptions", "unsettled",
+        "is_frozen", "is_policy_set", "key_events", "large", "late_locks", "offsets", "outages_ms", "policy",
+        "precomputed", "removals", "replies", "scripts", "sender_results", "spared_from", "subscriptions",
+        "unsettled", "uploads",
     ),
 )  # fmt: skip
 LINES = Conversion(
@@ -50,30 +50,26 @@ class _Version0Lines(RecentLines):
         self.bytes += line.counted_bytes - _characters(line)
 
 
+class Version0Store(LineStore):
+    lines_class = _Version0Lines
+    tag_bytes = 0
+    limits_evictions = False
+    sweeps_by_command = False
+
+
 class Version0CacheMachine(CacheMachine):
     """The cache state machine of log version 0.
 
     Release `fc3f489` can read its snapshots, because the current format only adds data for newer features.
     """
 
-    _lines_class = _Version0Lines
-    _tag_bytes = 0
-
-    def _sweep(self, context: ApplyContext, command: Any) -> None:
-        super()._sweep(context, None)
-
-    def _evict(self, context: ApplyContext) -> None:
-        while self._is_over():
-            self._evictable = EVICTED_PER_ENTRY_MAX
-            super()._evict(context)
+    _store_class = Version0Store
 
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
         """Transfers all state to the machine `to`, which uses the current rules. These rules count more bytes per
         line. The memory limit `bytes_max` is raised by the total increase, so that the lines still fit."""
-        MACHINE.move(self, to)
-        LINES.move(self._lines, to._lines)
-        to._lines.bytes = sum(to._lines.usage.bytes)
+        STORE.move(self.store, to.store)
+        LINES.move(self.store.lines, to.store.lines)
+        to.store.lines.bytes = sum(to.store.lines.usage.bytes)
         more = to.used()["bytes_max"] - self.used()["bytes_max"]
         to.limits.set((("bytes_max", to.limits.in_force["bytes_max"] + more),))
-
-

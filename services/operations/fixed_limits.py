@@ -103,19 +103,19 @@ _QUEUE = (
 
 _CACHE = (
     FixedLimit(
-        "pinned_lines_max", lambda machine: machine.protected_quota("lines_max"), "rejects",
+        "pinned_lines_max", lambda machine: machine.store.protected_quota("lines_max"), "rejects",
         "Keys that the eviction policy protects: half of `lines_max`, or 7/8 unless the policy is `volatile-first`.",
-        lambda machine: machine.protected_usage()[0],
+        lambda machine: machine.store.protected_usage()[0],
     ),
     FixedLimit(
-        "pinned_bytes_max", lambda machine: machine.protected_quota("bytes_max"), "rejects",
+        "pinned_bytes_max", lambda machine: machine.store.protected_quota("bytes_max"), "rejects",
         "Bytes of keys that the eviction policy protects: the same share of `bytes_max`.",
-        lambda machine: machine.protected_usage()[1],
+        lambda machine: machine.store.protected_usage()[1],
     ),
     FixedLimit(
         "script_bytes_max", scripts.SCRIPTS_BYTES_MAX, "evicts",
         "Bytes of Lua scripts. A client gets `NOSCRIPT` for an evicted script, and sends it again.",
-        lambda machine: machine.scripts.counted_bytes,
+        lambda machine: machine.store.scripts.counted_bytes,
     ),
     FixedLimit(
         "invalidated_tags_max", fill_leases.INVALIDATED_MAX, "evicts",

@@ -18,7 +18,8 @@ EVENTS = ("leader killed", "new leader", "snapshot taken", "snapshot installed",
 LARGE_COMMITS = tuple(f"large commit: {event} while {moment}" for event in EVENTS for moment in MOMENTS)
 
 
-def _moment_of(store: CacheMachine) -> str:
+def _moment_of(machine: CacheMachine) -> str:
+    store = machine.store
     return "" if store.large is None else MOMENTS[store.large.progress.is_decided]
 
 
@@ -32,13 +33,13 @@ def moment_at_leader(world: World) -> str:
 def large_commits_counted(world: World) -> Iterator[None]:
     start, snapshot = RaftNode.start, CacheMachine.snapshot
 
-    def count(event: str, store: CacheMachine) -> None:
-        if moment := _moment_of(store):
+    def count(event: str, machine: CacheMachine) -> None:
+        if moment := _moment_of(machine):
             world.count(f"large commit: {event} while {moment}")
 
-    def counted_snapshot(store: CacheMachine) -> Iterator[list[Any]]:
-        count("snapshot taken", store)
-        return snapshot(store)
+    def counted_snapshot(machine: CacheMachine) -> Iterator[list[Any]]:
+        count("snapshot taken", machine)
+        return snapshot(machine)
 
     def observed_start(node: RaftNode) -> None:
         own_index, led_terms = node.core.log.snapshot.index, set[int]()

@@ -22,7 +22,7 @@ THIN_BUFFER_BYTES = 500
 
 
 def _may_take_snapshot(node: Any) -> bool:
-    return node.group != "cache" or bool(node.machine.inner.unsettled)
+    return node.group != "cache" or bool(node.machine.inner.store.unsettled)
 
 
 @contextmanager

@@ -376,7 +376,8 @@ class Run:
                     return False
             if here and Forwarder in here.parts:
                 forwarder, cache = here.parts[Forwarder], here.nodes["cache"]
-                if forwarder._queued or forwarder._unanswered() or cache.machine.inner.large or cache.proposals.gate:
+                store = cache.machine.inner.store
+                if forwarder._queued or forwarder._unanswered() or store.large or cache.proposals.gate:
                     return False
             if here and LockWaits in here.parts:
                 waits = here.parts[LockWaits]

@@ -51,7 +51,7 @@ def roles(world):
 
 
 def store_of(node):
-    return node.context.nodes["cache"].machine.inner
+    return node.context.nodes["cache"].machine.inner.store
 
 
 async def until(holds):

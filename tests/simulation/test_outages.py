@@ -40,7 +40,7 @@ def outage(world, seconds, *, started=None):
 
 
 def counted_s(world):
-    return world.leader("cache").context.nodes["cache"].machine.inner.outages_ms / 1000
+    return world.leader("cache").context.nodes["cache"].machine.inner.store.outages_ms / 1000
 
 
 @pytest.mark.parametrize(("fault", "count"), [("power_off", 3), ("kill", 2), ("suspend", 3), ("freeze", 2)])

@@ -95,8 +95,8 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
 
 async def wait_applied(leader, key):
     """Returns after the leader has written the key, but before its reply can reach a follower."""
-    machine = leader.context.nodes["cache"].machine.inner
-    while machine.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
+    store = leader.context.nodes["cache"].machine.inner.store
+    while store.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
         await asyncio.sleep(0.00002)
 
 

@@ -231,7 +231,9 @@ class TransactionClient(RedisCacheClient):
         """Reads a new key as soon as the leader stores it, while the rest of its commit may be unsettled."""
         if leader := self.world.leader("cache"):
             node, stored = leader.context.nodes["cache"], asyncio.Event()
-            unsubscribe = node.subscribe(TRANSITION_TOPIC, lambda _: node.machine.inner.line(key) and stored.set())
+            unsubscribe = node.subscribe(
+                TRANSITION_TOPIC, lambda _: node.machine.inner.store.line(key) and stored.set()
+            )
             with suppress(TimeoutError):
                 async with asyncio.timeout(1):
                     await stored.wait()

@@ -22,7 +22,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 from ..replicated.directory import STATES, I
 from ..replicated.line import Line, Transition
 from ..replicated.machine import CacheMachine
-from ..replicated.store import TRANSITION_TOPIC
+from ..replicated.store import TRANSITION_TOPIC, LineStore
 from .lines import CACHED_RESPONSE_BYTES_MAX, CACHED_RESPONSES, LocalLine, LocalLines, make_local_lines
 
 #: Maximum number of recently removed keys that a node remembers. Beyond that, it forgets the oldest removal. To be
@@ -35,7 +35,7 @@ FORGOTTEN_PER_CALL_MAX = 100
 class Coherence:
     """Tracks the lines that one node may serve locally. `held` stores these lines; None means default limits."""
 
-    def __init__(self, node: Replica, metrics: Metrics, *, held: LocalLines | None = None) -> None:
+    def __init__(self, node: Replica[CacheMachine], metrics: Metrics, *, held: LocalLines | None = None) -> None:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held
@@ -52,10 +52,9 @@ class Coherence:
         node.subscribe(TRANSITION_TOPIC, self.on_transitions)
 
     @property
-    def machine(self) -> CacheMachine:
-        """The state machine. Installing a snapshot replaces this object."""
-        machine: CacheMachine = self._node.machine.inner
-        return machine
+    def store(self) -> LineStore:
+        """The state of this node's replica. Installing a snapshot replaces this object."""
+        return self._node.machine.inner.store
 
     def may_serve(self, key: str) -> Line | None:
         """Returns the line of `key` if this node may serve it right now, otherwise None."""
@@ -67,18 +66,18 @@ class Coherence:
         granted = self._held.find(key)
         if granted is None:
             return None
-        machine = self._node.machine.inner
-        line = machine.line(key)
+        store = self._node.machine.inner.store
+        line = store.line(key)
         if line is not granted.line or line is None:
             # Lines are immutable, so conditions 1 and 2 need a new check only if the line object was replaced.
             if line is None or line.version != granted.version or line.directory.state_of(self.node_id) == I:
                 return None
             granted.line = line
             granted.get_answer = granted.read_answer = granted.redis_answer = b""
-        if line.expires_at is not None and not machine.is_live(line, self._node.cluster_time_ms()):
+        if line.expires_at is not None and not store.is_live(line, self._node.cluster_time_ms()):
             # The line has expired by this node's clock estimate. Read through the log, so that the leader decides.
             return None
-        if key in machine.unsettled or not self._node.may_serve_locally():
+        if key in store.unsettled or not self._node.may_serve_locally():
             return None
         self._held.touch(key)
         return granted
@@ -88,7 +87,7 @@ class Coherence:
         self.grant_all((key,), version)
 
     def grant_all(self, keys: Iterable[str], version: int) -> None:
-        find, held = self._node.machine.inner.line, self._held
+        find, held = self._node.machine.inner.store.line, self._held
         for key in keys:
             line = find(key)
             if line is None or line.version != version:
@@ -105,7 +104,7 @@ class Coherence:
         After a removal, another node may still serve the old value until its read lease ends. While that is possible,
         a read must go through the log. The leader then delays the response until no node serves the old value.
         """
-        if self.machine.has(key):
+        if self.store.has(key):
             return False
         known_since_ms = self._node.unpaused_ms() - self._node.removal_unknown_ms()
         for _ in range(min(FORGOTTEN_PER_CALL_MAX, len(self._removed))):
@@ -148,4 +147,4 @@ class Coherence:
         self._all_removed_ms = self._node.unpaused_ms()
 
     def _lines_by_state(self) -> list[tuple[tuple[str], int]]:
-        return [((state,), count) for state, count in self.machine.count_by_state(self.node_id).items()]
+        return [((state,), count) for state, count in self.store.count_by_state(self.node_id).items()]

@@ -42,6 +42,8 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import Delete, Fill, RenewLeases, ReturnLeases
+from ..replicated.machine import CacheMachine
+from ..replicated.results import FillResult
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, LEASE_GRANTED_TOPIC
 from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
 
@@ -71,22 +73,23 @@ class Caller:
         self.claim = claim
         #: The time until which this caller waits for the value, by the event loop's clock.
         self.until = until
-        self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
+        self.outcome: asyncio.Future[FillResult] = asyncio.get_running_loop().create_future()
         self.timer: asyncio.TimerHandle | None = None
         #: The outcome to report at the deadline: `filling` (another caller has the lease), or the last error.
-        self.last: dict[str, Any] | Exception = {}
+        #: `keep_waiting` sets it before it starts the timer.
+        self.last: FillResult | Exception
 
-    def settle(self, answer: dict[str, Any] | Exception) -> bool:
+    def settle(self, result: FillResult | Exception) -> bool:
         """Sets the caller's result or exception. Returns False if the caller is no longer waiting."""
         if self.outcome.done():
             return False
-        if isinstance(answer, Exception):
-            self.outcome.set_exception(answer)
+        if isinstance(result, Exception):
+            self.outcome.set_exception(result)
         else:
-            self.outcome.set_result(answer)
+            self.outcome.set_result(result)
         return True
 
-    def keep_waiting(self, last: dict[str, Any] | Exception) -> bool:
+    def keep_waiting(self, last: FillResult | Exception) -> bool:
         """Keeps the caller waiting, with `last` as its outcome at the deadline. Returns False if the wait is over."""
         if self.outcome.done():
             return False
@@ -135,7 +138,7 @@ class FillCoordinator:
         background: runs the tasks that must continue after their request has ended.
     """
 
-    def __init__(self, node: Replica, asker: str, background: Background) -> None:
+    def __init__(self, node: Replica[CacheMachine], asker: str, background: Background) -> None:
         self._node = node
         self._asker = asker
         self._background = background
@@ -172,13 +175,13 @@ class FillCoordinator:
 
     def is_claimed_by(self, key: str, claim: str) -> bool:
         """Returns True if the key has a fill lease with this claim."""
-        lease = self._node.machine.inner.fill_lease(key)
+        lease = self._node.machine.inner.store.fill_lease(key)
         return lease is not None and lease.claim == claim
 
     async def read(
         self, key: str, *, lease_ms: int, wait_s: float, claim: str = "", deadline_ms: int = 0,
         fill: int | None = None,
-    ) -> dict[str, Any]:  # fmt: skip
+    ) -> FillResult:  # fmt: skip
         """Reads `key`, and takes its fill lease or waits if the key is missing.
 
         The result is the value, or has the field `lease` (this caller must compute the value), or has `filling`
@@ -254,7 +257,7 @@ class FillCoordinator:
     def _return_if_unused(self, key: str) -> None:
         """Queues this node's lease of `key` to be given back, unless a caller has it or is about to get it."""
         wait_list = self._wait_lists.get(key)
-        lease = self._node.machine.inner.fill_lease(key)
+        lease = self._node.machine.inner.store.fill_lease(key)
         grant_index = None if lease is None else lease.grant_index_of(self._asker)
         if lease is None or grant_index is None or (wait_list is not None and wait_list.asking):
             return
@@ -281,14 +284,14 @@ class FillCoordinator:
                 deadline_ms = max([caller.deadline_ms for caller in callers])
                 try:
                     command = await self._fill_command(key, claimant, deadline_ms)
-                    answer = await propose(self._node, command, deadline_ms=deadline_ms)
+                    result = await propose(self._node, command, deadline_ms=deadline_ms)
                 except RaftError as error:
                     # There is no leader, or the outcome is unknown. Retry: a repeated `Fill` gets the same lease.
                     if any([caller.keep_waiting(error) for caller in callers]):
                         wait_list.news = True
                         await asyncio.sleep(RETRY_S)
                 else:
-                    self._on_result(key, wait_list, callers, claimant.claim, answer)
+                    self._on_result(key, wait_list, callers, claimant.claim, result)
         except Exception as error:
             # Also fail the callers that arrived in the meantime, because no other task would serve them.
             _settle(tuple(wait_list.callers), error)
@@ -300,7 +303,7 @@ class FillCoordinator:
 
     def _claimant(self, key: str, callers: tuple[Caller, ...]) -> Caller:
         """Returns the caller for the next `Fill`: the one whose claim matches the current lease, or the first."""
-        lease = self._node.machine.inner.fill_lease(key)
+        lease = self._node.machine.inner.store.fill_lease(key)
         if lease is not None and lease.claim:
             for caller in callers:
                 if caller.claim == lease.claim:
@@ -321,31 +324,31 @@ class FillCoordinator:
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 
     def _on_result(
-        self, key: str, wait_list: WaitList, callers: tuple[Caller, ...], claim: str, answer: dict[str, Any]
+        self, key: str, wait_list: WaitList, callers: tuple[Caller, ...], claim: str, result: FillResult
     ) -> None:
         """Distributes the result of a `Fill` that was proposed with `claim`."""
-        if "reason" in answer:
-            limit = answer["limit_value"]
+        if "reason" in result:
+            limit = result["limit_value"]
             _settle(callers, refused("quota", f"The limit of {limit} fill leases is reached; retry later."))
             return
-        token = answer.get("lease")
-        if token is None and "filling" not in answer:
-            _settle(callers, answer)
+        token = result.get("lease")
+        if token is None and "filling" not in result:
+            _settle(callers, result)
             return
-        lease = self._node.machine.inner.fill_lease(key)
+        lease = self._node.machine.inner.store.fill_lease(key)
         if lease is not None and self._node.machine.version >= RenewLeases.SINCE:
             # This field also tells the client that all nodes accept the field `fill` and renew leases.
-            answer = {**answer, "fill": lease.token}
-        filling = answer
+            result = {**result, "fill": lease.token}
+        filling = result
         if token is not None:
-            filling = {**answer, "filling": True}
+            filling = {**result, "filling": True}
             del filling["lease"]
             filling.pop("replayed", None)
             if lease is None or lease.token != token:
                 # The lease ended after the `Fill` was applied, so propose another `Fill`.
                 wait_list.news = True
             else:
-                self._pass_lease(key, token, claim, answer, callers)
+                self._pass_lease(key, token, claim, result, callers)
         elif self._claimant(key, callers).claim != claim:
             # The lease belongs to an earlier attempt of a waiting caller. Propose a `Fill` with that caller's claim.
             wait_list.news = True
@@ -356,7 +359,7 @@ class FillCoordinator:
                 caller.settle({**filling, "expired": True} if caller.fill in self._expired else filling)
 
     def _pass_lease(
-        self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
+        self, key: str, token: int, claim: str, result: FillResult, callers: tuple[Caller, ...]
     ) -> None:
         """Passes the lease to all callers with this claim. If `claim` is empty, only one such caller gets it."""
         given = self._held_leases.get(key)
@@ -366,7 +369,7 @@ class FillCoordinator:
             return
         is_new = not given.callers
         for caller in callers:
-            if caller.claim == claim and caller.settle(answer):
+            if caller.claim == claim and caller.settle(result):
                 given.callers += 1
                 if not claim:
                     break
@@ -406,7 +409,7 @@ class FillCoordinator:
 
     def _on_restored(self) -> None:
         """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""
-        leases = {lease.key: lease for lease in self._node.machine.inner.fill_leases_of(self._asker)}
+        leases = {lease.key: lease for lease in self._node.machine.inner.store.fill_leases_of(self._asker)}
         self._held_leases = {
             key: held for key, held in self._held_leases.items() if key in leases and leases[key].token == held.token
         }
@@ -428,6 +431,6 @@ class FillCoordinator:
         await self._to_return.flush()
 
 
-def _settle(callers: tuple[Caller, ...], answer: dict[str, Any] | Exception) -> None:
+def _settle(callers: tuple[Caller, ...], result: FillResult | Exception) -> None:
     for caller in callers:
-        caller.settle(answer)
+        caller.settle(result)

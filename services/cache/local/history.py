@@ -21,7 +21,7 @@ _LAST_CHARACTER = chr(sys.maxunicode)
 
 
 class PrefixHistory(ItemHistory):
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica[CacheMachine]) -> None:
         super().__init__(
             ("keys",), _COUNTERS, self._measure, is_current=lambda: node.is_current, on_requested=self._count_for
         )
@@ -44,5 +44,5 @@ class PrefixHistory(ItemHistory):
                     self._totals[prefix][_COUNTER_OF[transition.cause]] += 1
 
     def _measure(self, prefix: str) -> tuple[int, ...]:
-        machine: CacheMachine = self._node.machine.inner
-        return machine.count_between(prefix, prefix + _LAST_CHARACTER), *self._totals[prefix]
+        store = self._node.machine.inner.store
+        return store.count_between(prefix, prefix + _LAST_CHARACTER), *self._totals[prefix]

@@ -20,7 +20,7 @@ from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.requests.withheld_responses import IsDone
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..replicated.conditional_writes import BARRIER_TOPIC
+from ..replicated.conditional_writes import BARRIER_TOPIC, BarrierEvent
 from ..replicated.directory import M
 from ..replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from ..replicated.line import Invalidated, Transition
@@ -89,7 +89,7 @@ class Invalidations:
     def on_invalidated(self, invalidated: Invalidated) -> None:
         self.on_barrier((invalidated.index, invalidated.holders))
 
-    def on_barrier(self, barrier: tuple[int, tuple[str, ...]]) -> None:
+    def on_barrier(self, barrier: BarrierEvent) -> None:
         index, holders = barrier
         for node in holders:
             if node != self._node.id:

@@ -32,6 +32,7 @@ from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import Offsets, SetClocks
+from ..replicated.machine import CacheMachine
 
 #: Without a restart, a time without a leader is an outage if it reaches this multiple of `election_timeout_max_ms`.
 OUTAGE_TIMEOUTS_MIN = 3
@@ -71,7 +72,7 @@ class Reading(NamedTuple):
 class Outages:
     """Create this object before the node starts, and keep `run` running."""
 
-    def __init__(self, context: NodeContext, node: Replica) -> None:
+    def __init__(self, context: NodeContext, node: Replica[CacheMachine]) -> None:
         self._context = context
         self._node = node
         self._outage_ms_min = OUTAGE_TIMEOUTS_MIN * context.settings.election_timeout_max_ms
@@ -122,7 +123,7 @@ class Outages:
 
     @property
     def _logged(self) -> Mapping[str, Offsets]:
-        logged: Mapping[str, Offsets] = self._node.machine.inner.offsets
+        logged: Mapping[str, Offsets] = self._node.machine.inner.store.offsets
         return logged
 
     def _on_unopened_term(self) -> None:

@@ -20,8 +20,9 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import RenewLeases
+from ..replicated.machine import CacheMachine
 from ..replicated.store import LEASE_ENDED_TOPIC, LEASE_RENEWED_TOPIC
-from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT, FillLease
+from ..replicated.tables.fill_leases import KEY_BYTES_PER_WEIGHT
 
 #: After a disconnect, the client has this long to repeat its request.
 GRACE_MS = 2_000
@@ -34,7 +35,7 @@ OPEN_MAX = 20_000
 class Renewals:
     """The open `cache.renew` requests of one node."""
 
-    def __init__(self, node: Replica, background: Background) -> None:
+    def __init__(self, node: Replica[CacheMachine], background: Background) -> None:
         self._node = node
         #: By key: one event per open request, which is set when the lease may have changed.
         self._open: dict[str, list[asyncio.Event]] = {}
@@ -104,7 +105,7 @@ class Renewals:
         return left_ms
 
     def _left_ms(self, key: str, token: int) -> int | None:
-        lease: FillLease | None = self._node.machine.inner.fill_lease(key)
+        lease = self._node.machine.inner.store.fill_lease(key)
         if lease is None or lease.token != token:
             return None
         return max(0, lease.expires_at - self._node.cluster_time_ms())

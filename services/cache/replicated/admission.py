@@ -13,7 +13,6 @@ lowest usage since that change, so that workers can still empty their queues.
 from collections.abc import Iterable, Mapping
 from itertools import compress
 from math import inf
-from typing import Any
 
 from msgspec import Struct, field
 
@@ -21,6 +20,7 @@ from .commands import BOOKKEEPING, DRAINING, ENQUEUING
 from .eviction_policies import CATEGORIES, RESERVE_DIVISOR, Policy
 from .limits import TAG_OVERHEAD_BYTES
 from .line import Line
+from .results import WriteResult
 
 #: The names of the limits, in the order of `Usage.total`.
 _LIMITS = ("lines_max", "bytes_max")
@@ -111,7 +111,7 @@ class Admission:
         purpose: int,
         distinct_tags: int,
         unsettled: Growth | None,
-    ) -> dict[str, Any] | None:
+    ) -> WriteResult | None:
         """Returns the result for a write that does not fit, or None. `unsettled` was admitted earlier."""
         protects, tags_after = policy.protects, distinct_tags + growth.new_tags
         total = self._usage.total(protects)
@@ -141,7 +141,7 @@ class Admission:
 
     def old_refusal(
         self, policy: Policy, limits: Mapping[str, int], growth: Growth, purpose: int
-    ) -> dict[str, Any] | None:
+    ) -> WriteResult | None:
         """Works like `refusal`, by the rules before `POLICIES_SINCE`: rule 1, with the overhead of every tag."""
         total = self._usage.total(policy.protects)
         before = counted(total, inf)
@@ -160,5 +160,5 @@ class Admission:
         return lowest
 
 
-def _refusal(name: str, limit: int, detail: str) -> dict[str, Any]:
+def _refusal(name: str, limit: int, detail: str) -> WriteResult:
     return {"ok": False, "reason": "quota", "detail": detail, "limit": name, "limit_value": limit}

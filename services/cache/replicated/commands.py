@@ -10,10 +10,21 @@ node that serves the client. That node becomes a holder of the line, which means
 
 from typing import Any, ClassVar, NamedTuple
 
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.envelope import unpack_command
 
 from .collection import Splice
+from .results import (
+    BarrierResult,
+    ConditionalWriteResult,
+    DeleteResult,
+    FillManyResult,
+    FillResult,
+    IncrResult,
+    InvalidateResult,
+    SetEvictionResult,
+    WriteResult,
+)
 from .subscriptions import Subscription
 
 #: Maximum number of keys in one `FillMany`, `PutMany` or `ConditionalWrite`.
@@ -60,7 +71,7 @@ CONTINUED = "\1"
 ENQUEUING, STORING, BOOKKEEPING, DRAINING = range(4)
 
 
-class Put(Command[Any], frozen=True):
+class Put(Command[WriteResult], frozen=True):
     """Writes one value. A `ttl_ms` of None means no expiry.
 
     With `if_version`, the key must have that version; 0 means that it must be missing. With `lease`, the fill lease
@@ -78,7 +89,7 @@ class Put(Command[Any], frozen=True):
     lease: int | None = None
 
 
-class PutMany(Command[Any], frozen=True):
+class PutMany(Command[WriteResult], frozen=True):
     """Writes several values atomically. The keys are distinct, because the API rejects duplicates."""
 
     OP: ClassVar[str] = "mput"
@@ -86,7 +97,7 @@ class PutMany(Command[Any], frozen=True):
     node: str
 
 
-class ConditionalWrite(Command[Any], frozen=True):
+class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
     changes: one per key. A pinned line is unpinned if a change removes its expiry, or if a command other than
@@ -98,7 +109,7 @@ class ConditionalWrite(Command[Any], frozen=True):
     messages: Pub/Sub messages, published if the write succeeds.
     subscriptions: if set, the write fails unless the table of Pub/Sub subscriptions has this version.
     uses_reserve: the same as the purpose `DRAINING`, for log version 8.
-    claims: has no effect. Nodes of release `b5d9ecf4` send it.
+    claims: has no effect. Nodes that support only log version 8 send it.
     missing: `(key, log index)`. The write fails if the key may have existed after that index.
     wall_ms: the Unix time from which each `ttl_ms` was counted, or 0. The line stores the sum as its expiry date.
         Exactly the writes of Redis clients have this time.
@@ -139,7 +150,7 @@ class ConditionalWrite(Command[Any], frozen=True):
     claimed: tuple[str, ...] = ()
 
 
-class BeginLarge(Command[Any], frozen=True):
+class BeginLarge(Command[WriteResult], frozen=True):
     """Opens a large commit (`services.cache.replicated.large_commits`) for a client of `node`."""
 
     OP: ClassVar[str] = "begin_large"
@@ -147,7 +158,7 @@ class BeginLarge(Command[Any], frozen=True):
     node: str
 
 
-class StagePart(Command[Any], frozen=True):
+class StagePart(Command[WriteResult], frozen=True):
     """Adds a part to the open large commit. The fields are those of `ConditionalWrite`. If the key of the last edit
     is not in `changes`, the next part continues that edit."""
 
@@ -164,7 +175,7 @@ class StagePart(Command[Any], frozen=True):
     claimed: tuple[str, ...] = ()
 
 
-class DecideLarge(Command[Any], frozen=True):
+class DecideLarge(Command[WriteResult], frozen=True):
     """Makes the open large commit take effect if it has this number of parts and fits. Otherwise discards it."""
 
     OP: ClassVar[str] = "decide_large"
@@ -174,14 +185,14 @@ class DecideLarge(Command[Any], frozen=True):
     seen_index: int = 0
 
 
-class SettleLarge(Command[Any], frozen=True):
+class SettleLarge(Command[WriteResult], frozen=True):
     """Moves some changes of a decided large commit into the store. Discards a large commit that is not decided."""
 
     OP: ClassVar[str] = "settle_large"
     SINCE: ClassVar[int] = 9
 
 
-class Piece(Command[Any], frozen=True):
+class Piece(Command[WriteResult], frozen=True):
     """Stores bytes of an encoded command of `size` bytes (`services.cache.replicated.uploads`). Pieces are numbered
     from 0. Applying a piece twice is harmless."""
 
@@ -193,7 +204,7 @@ class Piece(Command[Any], frozen=True):
     data: bytes
 
 
-class Joined(Command[Any], frozen=True):
+class Joined(Command[WriteResult], frozen=True):
     """Applies the command whose pieces have this name, and returns its result. That command writes `keys`.
     They are left out if they are too long."""
 
@@ -203,7 +214,7 @@ class Joined(Command[Any], frozen=True):
     keys: tuple[str, ...]
 
 
-class SetSubscriptions(Command[Any], frozen=True):
+class SetSubscriptions(Command[CommandResult], frozen=True):
     """Records what the Redis clients of `node` subscribe to or are blocked on. Applying it twice is harmless."""
 
     OP: ClassVar[str] = "subscriptions"
@@ -212,7 +223,7 @@ class SetSubscriptions(Command[Any], frozen=True):
     items: tuple[Subscription, ...]
 
 
-class Fill(Command[Any], frozen=True):
+class Fill(Command[FillResult], frozen=True):
     """Reads one value and makes `node` a holder of its line.
 
     With `lease_ms`, the fill lease of a missing key is granted to `asker`, unless another caller has the lease.
@@ -237,7 +248,7 @@ class Fill(Command[Any], frozen=True):
     beside: bool = False
 
 
-class FillMany(Command[Any], frozen=True):
+class FillMany(Command[FillManyResult], frozen=True):
     """Reads several values in one entry and makes `node` a holder of each line."""
 
     OP: ClassVar[str] = "mfill"
@@ -245,7 +256,7 @@ class FillMany(Command[Any], frozen=True):
     node: str
 
 
-class Delete(Command[Any], frozen=True):
+class Delete(Command[DeleteResult], frozen=True):
     """Removes a value. With `if_version`, the key must have that version; 0 means that it must be missing. With
     `lease`, the command removes no value and only ends that fill lease."""
 
@@ -256,7 +267,7 @@ class Delete(Command[Any], frozen=True):
     lease: int | None = None
 
 
-class ReturnLeases(Command[Any], frozen=True):
+class ReturnLeases(Command[CommandResult], frozen=True):
     """Gives back fill leases that a node was granted but could not pass on to a client.
 
     Each item is `(key, token, log index of the grant)`. The lease stays valid if the node was granted it again in a
@@ -268,7 +279,7 @@ class ReturnLeases(Command[Any], frozen=True):
     leases: tuple[tuple[str, int, int], ...]
 
 
-class RenewLeases(Command[Any], frozen=True):
+class RenewLeases(Command[CommandResult], frozen=True):
     """Makes fill leases end `ttl_ms` from now. Each item is `(key, token)`. A lease that has ended is skipped."""
 
     OP: ClassVar[str] = "renew_leases"
@@ -277,7 +288,7 @@ class RenewLeases(Command[Any], frozen=True):
     ttl_ms: int
 
 
-class Incr(Command[Any], frozen=True):
+class Incr(Command[IncrResult], frozen=True):
     """Adds `by` to an integer. A missing key counts as 0. The line keeps its tags, and keeps its expiry unless
     `ttl_ms` is given. `initial_ttl_ms` applies only if the key is missing."""
 
@@ -291,7 +302,7 @@ class Incr(Command[Any], frozen=True):
     initial_ttl_ms: int | None = None
 
 
-class Invalidate(Command[Any], frozen=True):
+class Invalidate(Command[InvalidateResult], frozen=True):
     """Removes all values with `tag` and counts them. With `exact`, the count omits expired and invalidated lines."""
 
     OP: ClassVar[str] = "invalidate"
@@ -301,7 +312,7 @@ class Invalidate(Command[Any], frozen=True):
     exact: bool = False
 
 
-class Barrier(Command[Any], frozen=True):
+class Barrier(Command[BarrierResult], frozen=True):
     """Changes nothing and returns the entry's cluster time.
 
     The leader delays the response until no node can serve an outdated line from its local cache. Here, a line is
@@ -312,7 +323,7 @@ class Barrier(Command[Any], frozen=True):
     SINCE: ClassVar[int] = 8
 
 
-class SetEviction(Command[Any], frozen=True):
+class SetEviction(Command[SetEvictionResult], frozen=True):
     """Sets the eviction policy by its name. With `is_initial`, does nothing if a policy was ever set."""
 
     OP: ClassVar[str] = "eviction"
@@ -321,7 +332,7 @@ class SetEviction(Command[Any], frozen=True):
     is_initial: bool = False
 
 
-class SetKeyEvents(Command[Any], frozen=True):
+class SetKeyEvents(Command[CommandResult], frozen=True):
     """Sets the keyspace notifications that the leader adds to the writes of Redis clients. `flags` has the letters
     of Redis's `notify-keyspace-events`, without `A`. Empty flags turn these notifications off."""
 
@@ -341,7 +352,7 @@ class Offsets(NamedTuple):
         return Offsets(self.boot, self.steady_ms + by_ms, self.wall_ms + by_ms)
 
 
-class SetClocks(Command[Any], frozen=True):
+class SetClocks(Command[CommandResult], frozen=True):
     """Makes every line except locks expire `outage_ms` earlier, and replaces the offsets of all nodes.
 
     Each item of `offsets` is a node's id followed by its `Offsets`. See `services.cache.local.outages`.
@@ -361,7 +372,7 @@ COMMANDS: tuple[type[Command], ...] = (
 _BY_OP = {command.OP: command for command in COMMANDS}
 
 
-def decode(data: bytes) -> Any:
+def decode(data: bytes) -> Command | None:
     """Returns the command in a log entry, or None if it is not a command of the cache itself."""
     op, values, _, _ = unpack_command(data)
     return _BY_OP[op](*values) if op in _BY_OP else None

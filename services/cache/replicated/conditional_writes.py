@@ -1,14 +1,14 @@
 """Applies a `ConditionalWrite`: checks the versions of the keys that were read, and changes several lines
 atomically."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from operator import itemgetter
 from sys import intern
-from typing import Any
 
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
 
+from . import eviction, line_changes
 from .collection import Collection
 from .commands import (
     DRAINING,
@@ -33,18 +33,23 @@ from .eviction_policies import (
     PINNED_EXPIRING,
     PLAIN,
 )
-from .expiry_and_invalidation import SweepingStore
+from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Removed, Written
 from .precomputed import Precomputed
+from .results import ConditionalWriteResult, WriteResult, WriteResultT, rejected
+from .store import LineStore
 from .subscriptions import MESSAGES_TOPIC
-from .tables.kept_replies import REPLIED_TOPIC, Replied
-from .tables.key_tags import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE, WRITES, key_tag
+from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 from .tables.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 
-#: Event topic: `(log index, result)` of a conditional write that had no effect.
+#: Event topic: a `FailedEvent`.
 FAILED_TOPIC = "cache.commit_failed"
-#: Event topic: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
+#: `(log index, result)` of a conditional write that had no effect.
+FailedEvent = tuple[int, WriteResult]
+#: Event topic: a `BarrierEvent`.
 BARRIER_TOPIC = "cache.barrier"
+#: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
+BarrierEvent = tuple[int, tuple[str, ...]]
 
 #: The log version from which a line without an expiry can be pinned.
 PINNED_FOREVER_SINCE = 8
@@ -54,208 +59,193 @@ SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
 _KEY = itemgetter(0)
 
 
-class ConditionalWriteStore(SweepingStore):
-    def _conditional_write_once(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any]:
-        kept = self._sender_results.find(command.sender, command.number) if command.sender else None
-        if kept is not None:
-            return kept
-        for text in command.scripts:
-            self.scripts.load(text)
-        answer = self._conflict(context, command) or self._conditional_write(context, command)
-        if command.sender:
-            # The proposing node needs this time to check whether a written key expired before the result reached it.
-            answer["time_ms"] = context.time_ms
-            # Store the result for retries. A retry writes nothing, so its result has no `state`.
-            kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
-            self._sender_results.keep(command.sender, command.number, kept)
-        return answer if answer["ok"] else self._failed(context, answer)
+def conditional_write(store: LineStore, context: ApplyContext, command: ConditionalWrite) -> ConditionalWriteResult:
+    """Applies the write, unless its sender has sent it before."""
+    kept = store.sender_results.find(command.sender, command.number) if command.sender else None
+    if kept is not None:
+        return kept
+    for text in command.scripts:
+        store.scripts.load(text)
+    if conflict := _conflict(store, context, command):
+        result = rejected(ConditionalWriteResult(ok=False), conflict)
+    else:
+        result = _apply_changes(store, context, command)
+    if command.sender:
+        # The proposing node needs this time to check whether a written key expired before the result reached it.
+        result["time_ms"] = context.time_ms
+        # Store the result for retries. A retry writes nothing, so its result has no `state`.
+        kept = result.copy()
+        kept.pop("state", None)
+        kept.pop("found", None)
+        store.sender_results.keep(command.sender, command.number, kept)
+    return result if result["ok"] else failed(context, result)
 
-    def _failed(self, context: ApplyContext, answer: dict[str, Any]) -> dict[str, Any]:
-        context.events.append((FAILED_TOPIC, (context.index, answer)))
-        return answer
 
-    def _conflict(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any] | None:
-        """Returns the rejection of a write whose reads are outdated, or None."""
-        context.work += len(command.versions)
-        # The loops over a write's keys inline `_row`, and call `_live` only for a line that can be dead.
-        parts, pinned = self._lines.parts, self._pinned
-        for key, version in sorted(command.versions, key=_KEY):
-            line = pinned.get(key) or parts[hash(key) & PART_MASK].get(key)
-            if line is not None and (line.expires_at is not None or line.tags):
-                line = self._live(context, key)
-            if version != (0 if line is None else line.version):
-                return mismatch(key, line)
-            if command.absent_since and line is None and self.may_have_existed(key, command.absent_since):
-                return mismatch(key, line)
-        if command.subscriptions is not None and command.subscriptions != self.subscriptions.version:
-            return mismatch("", None)
-        for key, index in command.missing:
-            if self.may_have_existed(key, index):
-                return mismatch(key, None)
-        return None
+def failed(context: ApplyContext, result: WriteResultT) -> WriteResultT:
+    """Reports the rejection `result` as an event, and returns it."""
+    event: FailedEvent = context.index, result
+    context.events.append((FAILED_TOPIC, event))
+    return result
 
-    def may_have_existed(self, key: str, after_index: int) -> bool:
-        """Returns whether a missing key may have been written after this log index."""
-        return self._removals.may_have_existed(key, after_index)
 
-    def _conditional_write(self, context: ApplyContext, command: ConditionalWrite) -> dict[str, Any]:
-        parts, pinned, rows, found = self._lines.parts, self._pinned, {}, []
-        for change in command.changes:
-            key = change[0]
-            line = parts[hash(key) & PART_MASK].get(key) or pinned.get(key)
-            if line is not None and (line.expires_at is not None or line.tags):
-                line = self._live(context, key)
-            rows[key] = line
-            found.append(line is not None)
-        edited, known = {}, self.precomputed.get(context.index, {})
-        for edit in command.edits:
-            key, base = edit[0], None if edit[2] is None else self._live(context, edit[2])
-            edited[key] = apply_edit(context, edit, None if base is None else base.value, known.get(key))
-        written, removed = self._resolve(context, command, rows, edited, self.line, self._time_ms)
-        refusal = self._refusal(context, rows, written, DRAINING if command.uses_reserve else command.purpose)
-        if refusal is not None:
-            return refusal
-        if invalidated := self._store(context, command.node, written, removed):
-            found = [rows[key] is not None or key in invalidated for key, *_ in command.changes]
-        if command.messages:
-            context.spend(len(command.messages))
-            context.events.append((MESSAGES_TOPIC, command.messages))
-        if command.replies:
-            replied = Replied(context.index, context.time_ms, (command.replies,))
-            self.replies.add(command.node, replied, command.seen_index)
-            context.events.append((REPLIED_TOPIC, (command.node, replied, tuple(rows))))
-        return {"ok": True, "version": context.index, "state": M if written else I, "found": found}
+def _conflict(store: LineStore, context: ApplyContext, command: ConditionalWrite) -> WriteResult | None:
+    """Returns the rejection of a write whose reads are outdated, or None."""
+    context.work += len(command.versions)
+    # The loops over a write's keys inline `LineStore.row`, and call `live` only for a line that can be dead.
+    parts, pinned = store.lines.parts, store.pinned
+    for key, version in sorted(command.versions, key=_KEY):
+        line = pinned.get(key) or parts[hash(key) & PART_MASK].get(key)
+        if line is not None and (line.expires_at is not None or line.tags):
+            line = line_changes.live(store, context, key)
+        if version != (0 if line is None else line.version):
+            return mismatch(key, line)
+        if command.absent_since and line is None and store.may_have_existed(key, command.absent_since):
+            return mismatch(key, line)
+    if command.subscriptions is not None and command.subscriptions != store.subscriptions.version:
+        return mismatch("", None)
+    for key, index in command.missing:
+        if store.may_have_existed(key, index):
+            return mismatch(key, None)
+    return None
 
-    def _resolve(
-        self,
-        context: ApplyContext,
-        command: ConditionalWrite | StagePart,
-        rows: Mapping[str, Line | None],
-        edited: Mapping[str, Collection],
-        find: Callable[[str], Line | None],
-        time_ms: int,
-    ) -> tuple[list[Written], list[Removed]]:
-        """Returns what the changes write and remove, sorted by key. `rows` has the current lines of their keys."""
-        sources = dict(command.copied_expiries) if command.copied_expiries else {}
-        claimed, wall_ms = {*command.claimed}, command.wall_ms
-        written, removed = [], []
-        value: bytes | Collection | None
-        for key, value, ttl_ms, tags, is_pinned in sorted(command.changes, key=_KEY):
-            line = rows[key]
-            if key in edited:
-                value = edited[key]
-            elif value is None:
-                removed.append(Removed(key, ttl_ms))
+
+def _apply_changes(store: LineStore, context: ApplyContext, command: ConditionalWrite) -> ConditionalWriteResult:
+    parts, pinned, rows, found = store.lines.parts, store.pinned, {}, []
+    for change in command.changes:
+        key = change[0]
+        line = parts[hash(key) & PART_MASK].get(key) or pinned.get(key)
+        if line is not None and (line.expires_at is not None or line.tags):
+            line = line_changes.live(store, context, key)
+        rows[key] = line
+        found.append(line is not None)
+    edited, known = {}, store.precomputed.get(context.index, {})
+    for edit in command.edits:
+        key, base = edit[0], None if edit[2] is None else line_changes.live(store, context, edit[2])
+        edited[key] = apply_edit(context, edit, None if base is None else base.value, known.get(key))
+    written, removed = resolve(store, context, command, rows, edited, store.line, store.time_ms)
+    refusal = eviction.refusal(store, context, rows, written, DRAINING if command.uses_reserve else command.purpose)
+    if refusal is not None:
+        return rejected(ConditionalWriteResult(ok=False), refusal)
+    if invalidated := store_changes(store, context, command.node, written, removed):
+        found = [rows[key] is not None or key in invalidated for key, *_ in command.changes]
+    if command.messages:
+        context.spend(len(command.messages))
+        context.events.append((MESSAGES_TOPIC, command.messages))
+    if command.replies:
+        replied = Replied(context.index, context.time_ms, (command.replies,))
+        store.replies.add(command.node, replied, command.seen_index)
+        event: RepliedEvent = command.node, replied, tuple(rows)
+        context.events.append((REPLIED_TOPIC, event))
+    return {"ok": True, "version": context.index, "state": M if written else I, "found": found}
+
+
+def resolve(
+    store: LineStore,
+    context: ApplyContext,
+    command: ConditionalWrite | StagePart,
+    rows: Mapping[str, Line | None],
+    edited: Mapping[str, Collection],
+    find: Callable[[str], Line | None],
+    time_ms: int,
+) -> tuple[list[Written], list[Removed]]:
+    """Returns what the changes write and remove, sorted by key. `rows` has the current lines of their keys."""
+    sources = dict(command.copied_expiries) if command.copied_expiries else {}
+    claimed, wall_ms = {*command.claimed}, command.wall_ms
+    written, removed = [], []
+    value: bytes | Collection | None
+    for key, value, ttl_ms, tags, is_pinned in sorted(command.changes, key=_KEY):
+        line = rows[key]
+        if key in edited:
+            value = edited[key]
+        elif value is None:
+            removed.append(Removed(key, ttl_ms))
+            continue
+        elif value == KEEP_VALUE:
+            if line is None:
                 continue
-            elif value == KEEP_VALUE:
-                if line is None:
-                    continue
-                value, tags, is_pinned = line.value, line.tags, False
-            # The line whose expiry the change takes over.
-            source = expires_at = date_ms = None
-            if ttl_ms is not None or key in sources:
-                source = line if ttl_ms == KEEP_EXPIRY else find(sources[key]) if key in sources else None
-                if source is not None and source.expires_at is not None:
-                    expires_at, date_ms = self._expiry_of(source)
-                elif source is None and ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
-                    expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
-            is_claimed, is_lock = key in claimed and len(value) <= CLAIMED_BYTES_MAX, False
-            if not isinstance(value, bytes):
-                category = PINNED if expires_at is None else _expiring_category(source or line, is_claimed)
-            elif is_pinned or is_claimed or (line is not None and line.category >= CLAIMED):
-                category = self._string_category(context, value, line, source, expires_at, is_pinned, is_claimed)
-                is_lock = category == LOCK
-            else:
-                category = PERMANENT if expires_at is None else EXPIRING
-            if not wall_ms and category in PERMANENT_CATEGORIES:
-                category = PLAIN
-            written.append(Written(key, value, tuple(tags) if tags else (), expires_at, date_ms, category, is_lock))
-        return written, removed
-
-    def _store(self, context: ApplyContext, node: str, written: list[Written], removed: list[Removed]) -> set[str]:
-        """Changes the lines. Both lists are sorted by key. Returns the keys whose key tag had live lines."""
-        invalidated: set[str] = set()
-        if self._tags.may_have_key_tags or self._fill_leases.announced:
-            deleted = [each.key for each in removed]
-            invalidated = self._invalidate_key_tags(context, [each.key for each in written], deleted)
-        for gone in removed:
-            key = gone.key
-            if key in self._fill_leases.by_key:
-                self._end_lease(context, key)
-            if line := self._pinned.get(key) or self._lines.parts[hash(key) & PART_MASK].get(key):
-                self._drop(context, line, "move" if gone.how == MOVED else "delete")
-            if gone.how in (TRANSIENT, MOVED) and context.version >= REMOVALS_SINCE:
-                self._removals.add(key, context.index)
-                context.events.append((TRANSIENT_TOPIC, key))
-        self._write(context, written, node)
-        if self._is_over():
-            self._make_room(context)
-        return invalidated
-
-    def _string_category(
-        self,
-        context: ApplyContext,
-        value: bytes,
-        line: Line | None,
-        source: Line | None,
-        expires_at: int | None,
-        is_pinned: bool,
-        is_claimed: bool,
-    ) -> int:
-        """Returns the category of a Redis client's string that replaces `line`. `source` is the line whose expiry
-        the string takes over, if any."""
-        is_claimed = is_claimed or (line is not None and line.category == CLAIMED and line.value == value)
-        was_pinned = line is not None and line.category >= PINNED
-        if expires_at is None:
-            if line is not None and line.expires_at is None and isinstance(line.value, bytes):
-                is_pinned = is_pinned or was_pinned
-            if is_pinned and context.version >= PINNED_FOREVER_SINCE:
-                return PINNED
-            return CLAIMED if is_claimed else PERMANENT
-        if source is not None:
-            is_lock = source.is_lock
+            value, tags, is_pinned = line.value, line.tags, False
+        # The line whose expiry the change takes over.
+        source = expires_at = date_ms = None
+        if ttl_ms is not None or key in sources:
+            source = line if ttl_ms == KEEP_EXPIRY else find(sources[key]) if key in sources else None
+            if source is not None and source.expires_at is not None:
+                expires_at, date_ms = store.expiry_of(source)
+            elif source is None and ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
+                expires_at, date_ms = time_ms + ttl_ms, wall_ms + ttl_ms if wall_ms else None
+        is_claimed, is_lock = key in claimed and len(value) <= CLAIMED_BYTES_MAX, False
+        if not isinstance(value, bytes):
+            category = PINNED if expires_at is None else _expiring_category(source or line, is_claimed)
+        elif is_pinned or is_claimed or (line is not None and line.category >= CLAIMED):
+            category = _string_category(store, context, value, line, source, expires_at, is_pinned, is_claimed)
+            is_lock = category == LOCK
         else:
-            is_pinned = is_pinned or (is_claimed and self._takes_claims_as_locks())
-            # A holder extends its lock with the same token. A session is also created with `NX`, but then changes.
-            is_lock = is_pinned or (line is not None and line.is_lock and line.value == value)
-        if not is_pinned and not was_pinned:
-            return EXPIRING
-        # Older snapshots cannot tell a lock from another pinned string that expires, such as a job queue's counter.
-        return LOCK if is_lock or context.version < SetClocks.SINCE else PINNED_EXPIRING
+            category = PERMANENT if expires_at is None else EXPIRING
+        if not wall_ms and category in PERMANENT_CATEGORIES:
+            category = PLAIN
+        written.append(Written(key, value, tuple(tags) if tags else (), expires_at, date_ms, category, is_lock))
+    return written, removed
 
-    def _expiry_of(self, line: Line) -> tuple[int | None, int | None]:
-        """Returns the line's expiry in cluster time and as a date."""
-        return (None, None) if line.expires_at is None else (self.deadline_of(line), line.expiry_date_ms)
 
-    def _invalidate_key_tags(
-        self, context: ApplyContext, written: Iterable[str] = (), deleted: Iterable[str] = ()
-    ) -> set[str]:
-        """Invalidates the key tags of these keys, and returns the keys whose tag had live lines.
+def store_changes(
+    store: LineStore, context: ApplyContext, node: str, written: list[Written], removed: list[Removed]
+) -> set[str]:
+    """Changes the lines. Both lists are sorted by key. Returns the keys whose key tag had live lines."""
+    invalidated: set[str] = set()
+    if store.tags.may_have_key_tags or store.fill_leases.announced:
+        deleted = [each.key for each in removed]
+        invalidated = invalidate_key_tags(store, context, [each.key for each in written], deleted)
+    for gone in removed:
+        key = gone.key
+        if key in store.fill_leases.by_key:
+            line_changes.end_lease(store, context, key)
+        if line := store.pinned.get(key) or store.lines.parts[hash(key) & PART_MASK].get(key):
+            line_changes.drop(store, context, line, "move" if gone.how == MOVED else "delete")
+        if gone.how in (TRANSIENT, MOVED) and context.version >= REMOVALS_SINCE:
+            store.removals.add(key, context.index)
+            context.events.append((TRANSIENT_TOPIC, key))
+    line_changes.write(store, context, written, node)
+    if eviction.is_over(store):
+        eviction.make_room(store, context)
+    return invalidated
 
-        Call this before the entry's first write. `Tags` treats a line with the entry's index as newer than the
-        invalidation. The call frees dead lines, so read the lines of the keys again afterwards.
-        """
-        if context.version < KEY_TAGS_SINCE:
-            return set()
-        keys = {key_tag(key): key for key in deleted}
-        written_keys = {key_tag(key): key for key in written}
-        writes = [WRITES + tag for tag in written_keys] if context.version >= ANNOUNCED_WRITES_SINCE else []
-        for name in (*keys, *writes):
-            if name in self._fill_leases.announced:
-                self._fill_leases.on_invalidated(name, context.index)
-        keys |= written_keys
-        tags = [tag for tag in keys if self._tags.keys_of(tag)]
-        if not tags:
-            return set()
-        context.spend(len(tags))
-        self._line_changes_left -= len(tags)
-        counts = self._invalidate_lines(context, tags, exact=True)
-        return {keys[tag] for tag, count in zip(tags, counts, strict=True) if count}
 
-    def _await_holders(self, context: ApplyContext) -> None:
-        """Delays the responses from this entry on, until every node that may cache a line has applied it."""
-        holders = {node for each in self._directories if each.lines for node, _ in each.holders}
-        context.events.append((BARRIER_TOPIC, (context.index, tuple(sorted(holders)))))
+def _string_category(
+    store: LineStore,
+    context: ApplyContext,
+    value: bytes,
+    line: Line | None,
+    source: Line | None,
+    expires_at: int | None,
+    is_pinned: bool,
+    is_claimed: bool,
+) -> int:
+    """Returns the category of a Redis client's string that replaces `line`. `source` is the line whose expiry
+    the string takes over, if any."""
+    is_claimed = is_claimed or (line is not None and line.category == CLAIMED and line.value == value)
+    was_pinned = line is not None and line.category >= PINNED
+    if expires_at is None:
+        if line is not None and line.expires_at is None and isinstance(line.value, bytes):
+            is_pinned = is_pinned or was_pinned
+        if is_pinned and context.version >= PINNED_FOREVER_SINCE:
+            return PINNED
+        return CLAIMED if is_claimed else PERMANENT
+    if source is not None:
+        is_lock = source.is_lock
+    else:
+        is_pinned = is_pinned or (is_claimed and eviction.takes_claims_as_locks(store))
+        # A holder extends its lock with the same token. A session is also created with `NX`, but then changes.
+        is_lock = is_pinned or (line is not None and line.is_lock and line.value == value)
+    if not is_pinned and not was_pinned:
+        return EXPIRING
+    # Older snapshots cannot tell a lock from another pinned string that expires, such as a job queue's counter.
+    return LOCK if is_lock or context.version < SetClocks.SINCE else PINNED_EXPIRING
+
+
+def await_holders(store: LineStore, context: ApplyContext) -> None:
+    """Delays the responses from this entry on, until every node that may cache a line has applied it."""
+    holders = {node for each in store.directories if each.lines for node, _ in each.holders}
+    event: BarrierEvent = context.index, tuple(sorted(holders))
+    context.events.append((BARRIER_TOPIC, event))
 
 
 def apply_edit(
@@ -282,5 +272,5 @@ def version_of(line: Line | None) -> int:
     return 0 if line is None else line.version
 
 
-def mismatch(key: str, line: Line | None) -> dict[str, Any]:
+def mismatch(key: str, line: Line | None) -> WriteResult:
     return {"ok": False, "reason": "version_mismatch", "key": key, "version": version_of(line)}

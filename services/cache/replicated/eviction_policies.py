@@ -3,7 +3,7 @@
 A line gets its category when it is written, whatever the policy is. A change of the policy therefore moves no line.
 """
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 #: The log version that introduced policies, the categories `PERMANENT` and `CLAIMED`, and the rules of `admission`.
 POLICIES_SINCE = 9
@@ -25,9 +25,11 @@ PERMANENT_CATEGORIES = (PERMANENT, CLAIMED)
 #: A claimed value above this size is cached data, not a lock. It must not fill the quota of protected lines.
 CLAIMED_BYTES_MAX = 1024
 
+PolicyName = Literal["volatile-first", "noeviction", "volatile-lru", "allkeys-lru"]
+
 
 class Policy(NamedTuple):
-    name: str
+    name: PolicyName
     #: A short description for `INFO`.
     evicts: str
     #: The categories to evict. A tier is one LRU order, and is used only if the tiers before it have no line left.
@@ -42,7 +44,7 @@ class Policy(NamedTuple):
         return limit * (self.unprotected_divisor - 1) // self.unprotected_divisor
 
 
-def _policy(name: str, evicts: str, unprotected_divisor: int, *tiers: tuple[int, ...]) -> Policy:
+def _policy(name: PolicyName, evicts: str, unprotected_divisor: int, *tiers: tuple[int, ...]) -> Policy:
     protects = tuple(all(category not in tier for tier in tiers) for category in CATEGORIES)
     return Policy(name, evicts, tiers, protects, unprotected_divisor)
 
@@ -52,7 +54,7 @@ RESERVE_DIVISOR = 8
 
 #: Symfony's cache with tags works only if the name is `noeviction` or starts with `volatile-`.
 DEFAULT_POLICY = _policy("volatile-first", "plain strings", 2, (PLAIN, EXPIRING), PERMANENT_CATEGORIES)
-POLICIES = {
+POLICIES: dict[str, Policy] = {
     each.name: each
     for each in (
         DEFAULT_POLICY,

@@ -1,24 +1,28 @@
 """Expires cache lines (keys with their values) and fill leases, and invalidates the lines of a tag.
 
-A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
+A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `sweep` frees
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
 """
 
 from collections.abc import Iterable
 from math import inf
-from typing import Any
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import Command
 from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
 
-from .commands import BeginLarge
+from . import eviction, line_changes
+from .commands import BeginLarge, Invalidate
 from .directory import Directory
-from .eviction import EVICTED_PER_ENTRY_MAX, EvictingStore
+from .eviction import EVICTED_PER_ENTRY_MAX
 from .line import Invalidated, Written
-from .store import LINE_CHANGES_MAX, SWEEP_LINE_CHANGES_MAX
+from .line_changes import LINE_CHANGES_MAX, SWEEP_LINE_CHANGES_MAX
+from .results import InvalidateResult
+from .store import LineStore
 from .tables.chunked_dict import KeySet
+from .tables.key_tags import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE, WRITES, key_tag
 from .used_names import count_keys
 
 #: A sweep frees at most this many of each: expired lines, invalidated lines, expired leases to compute a value.
@@ -36,124 +40,144 @@ COUNTED_PER_WORK = 16
 INVALIDATED_TOPIC = "cache.tag"
 
 
-class SweepingStore(EvictingStore):
-    # Sweeping
-
-    def next_due_ms(self) -> int | None:
-        if self._is_frozen:
-            return self._fill_leases.next_due_ms()
-        if self._tags.to_sweep or self._is_over():
-            return self._time_ms
-        lines, leases = self._deadlines.next_due_ms(), self._fill_leases.next_due_ms()
-        if lines is not None:
-            lines -= self.outages_ms
-        if self.outages_ms and (lock := self._late_locks.first()) is not None:
-            lines = lock[0] if lines is None else min(lines, lock[0])
-        if self._uploads.by_name:
-            return min(each for each in (lines, leases, self._uploads.next_due_ms()) if each is not None)
-        if lines is None or leases is None:
-            return leases if lines is None else lines
-        return min(lines, leases)
-
-    def _sweep(self, context: ApplyContext, command: Any) -> None:
-        """Advances cluster time to the entry's time, and frees dead lines and expired leases.
-
-        The amount of work depends on the entry's command, which may be None. If work remains, `next_due_ms`
-        reports it as due immediately.
-        """
-        assert context.time_ms >= self._time_ms, "cluster time ran backward"
-        self._time_ms = context.time_ms
-        self._line_changes_left = LINE_CHANGES_MAX if context.version >= BOUNDED_SINCE else inf
-        # Most entries have nothing to sweep, so check before each call.
-        lines_due = self._deadlines.times
-        if (lines_due and lines_due[0] <= self._time_ms + self.outages_ms) or (self.outages_ms and self._late_locks):
-            self._sweep_expired(context, _swept_max(command))
-        if self._tags.to_sweep:
-            self._sweep_dead(context, _swept_max(command))
-        if self._fill_leases.by_key:
-            self._sweep_leases(context, _swept_max(command))
-        self._evictable, self._net_added, self._is_spent = 0 if self._is_frozen else EVICTED_PER_ENTRY_MAX, 0, False
-        if self._is_over():
-            self._evict(context)
-        elif self._spared_from and not self.unsettled:
-            self._spared_from = 0
-
-    def _sweep_expired(self, context: ApplyContext, items_max: int) -> None:
-        for _ in range(items_max):
-            key = self._next_due_key() if self._may_sweep() and not self._is_frozen else None
-            if key is None:
-                return
-            line = self._lines[key]
-            if line.is_lock and line.expires_at is not None and line.expires_at > self._time_ms:
-                self._pinned[key] = replace(line, sweep_at=None)
-                self._late_locks.add((line.expires_at, key))
-                self._line_changes_left -= 1
-                context.work += 1
-            elif isinstance(self.unsettled.get(key), Written):
-                # The large commit has replaced this line in time, so clients must not be told that it has expired.
-                self._drop(context, line, "move")
-            else:
-                self._drop_dead(context, line)
-
-    def _next_due_key(self) -> str | None:
-        if self.outages_ms and (lock := self._late_locks.first()) is not None and lock[0] <= self._time_ms:
-            return lock[1]
-        return self._deadlines.pop_due(self._time_ms + self.outages_ms)
-
-    def _sweep_leases(self, context: ApplyContext, items_max: int) -> None:
-        for _ in range(items_max):
-            key = self._fill_leases.first_due(context.time_ms) if self._may_sweep() else None
-            if key is None:
-                return
-            self._line_changes_left -= 1
-            self._end_lease(context, key)
-
-    def _sweep_dead(self, context: ApplyContext, items_max: int) -> None:
-        for _ in range(items_max):
-            key = self._tags.pop_dead() if self._may_sweep() else None
-            if key is None:
-                return
-            self._drop_dead(context, self._lines[key])
-
-    def _may_sweep(self) -> bool:
-        return self._line_changes_left > LINE_CHANGES_MAX - SWEEP_LINE_CHANGES_MAX
-
-    # Invalidation
-
-    def _invalidate(self, context: ApplyContext, tag: str, *, exact: bool) -> int:
-        """Marks all lines with `tag` as dead. Returns their number (see `_count`)."""
-        self._fill_leases.on_invalidated(tag, context.index)
-        return self._invalidate_lines(context, [tag], exact=exact)[0]
-
-    def _invalidate_lines(self, context: ApplyContext, tags: list[str], *, exact: bool) -> list[int]:
-        """Marks the lines of each tag as dead, frees some of them, and returns their number for each tag."""
-        counts, inspected = [], 0
-        all_holders = _holders(each for each in self._directories if each.lines)
-        for tag in tags:
-            keys = self._tags.keys_of(tag)
-            lines = self._count(context, keys, exact=exact and inspected <= COUNTED_MAX)
-            inspected += len(keys)
-            holders = all_holders
-            if inspected <= COUNTED_MAX:
-                holders = _holders(line.directory for line in map(self._row, keys) if line is not None)
-            self._tags.invalidate(tag, context.index)
-            # The event makes the leader delay the response while a node may still serve a line with this tag.
-            context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
-            counts.append(lines)
-        self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
-        return counts
-
-    def _count(self, context: ApplyContext, keys: KeySet, *, exact: bool) -> int:
-        """Returns the number of `keys`. With `exact`, leaves out dead lines if there are few enough keys to check."""
-        counted_max = COUNTED_MAX if context.version >= BOUNDED_SINCE else COUNTED_PER_ENTRY_MAX
-        if not exact or len(keys) > counted_max:
-            return len(keys)
-        context.spend(len(keys) // COUNTED_PER_WORK)
-        return sum(self.line(key) is not None for key in keys)
+# Sweeping
 
 
-def _swept_max(command: Any) -> int:
-    if command is None or isinstance(command, BeginLarge):
+def sweep(store: LineStore, context: ApplyContext, command: Command | None) -> None:
+    """Advances cluster time to the entry's time, and frees dead lines and expired leases.
+
+    The amount of work depends on the entry's command, which may be None. If work remains, `next_due_ms`
+    reports it as due immediately.
+    """
+    assert context.time_ms >= store.time_ms, "cluster time ran backward"
+    store.time_ms = context.time_ms
+    store.line_changes_left = LINE_CHANGES_MAX if context.version >= BOUNDED_SINCE else inf
+    # Most entries have nothing to sweep, so check before each call.
+    lines_due = store.deadlines.times
+    if (lines_due and lines_due[0] <= store.time_ms + store.outages_ms) or (store.outages_ms and store.late_locks):
+        sweep_expired(store, context, _swept_max(store, command))
+    if store.tags.to_sweep:
+        _sweep_dead(store, context, _swept_max(store, command))
+    if store.fill_leases.by_key:
+        _sweep_leases(store, context, _swept_max(store, command))
+    evictions_max = EVICTED_PER_ENTRY_MAX if store.limits_evictions else inf
+    store.evictable, store.net_added, store.is_spent = 0 if store.is_frozen else evictions_max, 0, False
+    if eviction.is_over(store):
+        eviction.evict(store, context)
+    elif store.spared_from and not store.unsettled:
+        store.spared_from = 0
+
+
+def sweep_expired(store: LineStore, context: ApplyContext, items_max: int) -> None:
+    for _ in range(items_max):
+        key = _next_due_key(store) if _may_sweep(store) and not store.is_frozen else None
+        if key is None:
+            return
+        line = store.lines[key]
+        if line.is_lock and line.expires_at is not None and line.expires_at > store.time_ms:
+            store.pinned[key] = replace(line, sweep_at=None)
+            store.late_locks.add((line.expires_at, key))
+            store.line_changes_left -= 1
+            context.work += 1
+        elif isinstance(store.unsettled.get(key), Written):
+            # The large commit has replaced this line in time, so clients must not be told that it has expired.
+            line_changes.drop(store, context, line, "move")
+        else:
+            line_changes.drop_dead(store, context, line)
+
+
+def _next_due_key(store: LineStore) -> str | None:
+    if store.outages_ms and (lock := store.late_locks.first()) is not None and lock[0] <= store.time_ms:
+        return lock[1]
+    return store.deadlines.pop_due(store.time_ms + store.outages_ms)
+
+
+def _sweep_leases(store: LineStore, context: ApplyContext, items_max: int) -> None:
+    for _ in range(items_max):
+        key = store.fill_leases.first_due(context.time_ms) if _may_sweep(store) else None
+        if key is None:
+            return
+        store.line_changes_left -= 1
+        line_changes.end_lease(store, context, key)
+
+
+def _sweep_dead(store: LineStore, context: ApplyContext, items_max: int) -> None:
+    for _ in range(items_max):
+        key = store.tags.pop_dead() if _may_sweep(store) else None
+        if key is None:
+            return
+        line_changes.drop_dead(store, context, store.lines[key])
+
+
+def _may_sweep(store: LineStore) -> bool:
+    return store.line_changes_left > LINE_CHANGES_MAX - SWEEP_LINE_CHANGES_MAX
+
+
+# Invalidation
+
+
+def invalidate(store: LineStore, context: ApplyContext, command: Invalidate) -> InvalidateResult:
+    """Marks all lines with the tag as dead. The result has their number (see `_count`)."""
+    store.fill_leases.on_invalidated(command.tag, context.index)
+    return {"ok": True, "invalidated": _invalidate_lines(store, context, [command.tag], exact=command.exact)[0]}
+
+
+def invalidate_key_tags(
+    store: LineStore, context: ApplyContext, written: Iterable[str] = (), deleted: Iterable[str] = ()
+) -> set[str]:
+    """Invalidates the key tags of these keys, and returns the keys whose tag had live lines.
+
+    Call this before the entry's first write. `Tags` treats a line with the entry's index as newer than the
+    invalidation. The call frees dead lines, so read the lines of the keys again afterwards.
+    """
+    if context.version < KEY_TAGS_SINCE:
+        return set()
+    keys = {key_tag(key): key for key in deleted}
+    written_keys = {key_tag(key): key for key in written}
+    writes = [WRITES + tag for tag in written_keys] if context.version >= ANNOUNCED_WRITES_SINCE else []
+    for name in (*keys, *writes):
+        if name in store.fill_leases.announced:
+            store.fill_leases.on_invalidated(name, context.index)
+    keys |= written_keys
+    tags = [tag for tag in keys if store.tags.keys_of(tag)]
+    if not tags:
+        return set()
+    context.spend(len(tags))
+    store.line_changes_left -= len(tags)
+    counts = _invalidate_lines(store, context, tags, exact=True)
+    return {keys[tag] for tag, count in zip(tags, counts, strict=True) if count}
+
+
+def _invalidate_lines(store: LineStore, context: ApplyContext, tags: list[str], *, exact: bool) -> list[int]:
+    """Marks the lines of each tag as dead, frees some of them, and returns their number for each tag."""
+    counts, inspected = [], 0
+    all_holders = _holders(each for each in store.directories if each.lines)
+    for tag in tags:
+        keys = store.tags.keys_of(tag)
+        lines = _count(store, context, keys, exact=exact and inspected <= COUNTED_MAX)
+        inspected += len(keys)
+        holders = all_holders
+        if inspected <= COUNTED_MAX:
+            holders = _holders(line.directory for line in map(store.row, keys) if line is not None)
+        store.tags.invalidate(tag, context.index)
+        # The event makes the leader delay the response while a node may still serve a line with this tag.
+        context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
+        counts.append(lines)
+    _sweep_dead(store, context, SWEPT_PER_ENTRY_MAX)
+    return counts
+
+
+def _count(store: LineStore, context: ApplyContext, keys: KeySet, *, exact: bool) -> int:
+    """Returns the number of `keys`. With `exact`, leaves out dead lines if there are few enough keys to check."""
+    counted_max = COUNTED_MAX if context.version >= BOUNDED_SINCE else COUNTED_PER_ENTRY_MAX
+    if not exact or len(keys) > counted_max:
+        return len(keys)
+    context.spend(len(keys) // COUNTED_PER_WORK)
+    return sum(store.line(key) is not None for key in keys)
+
+
+def _swept_max(store: LineStore, command: Command | None) -> int:
+    if command is None or not store.sweeps_by_command or isinstance(command, BeginLarge):
         return SWEPT_PER_ENTRY_MAX
     return min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * count_keys(command))
 

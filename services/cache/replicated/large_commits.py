@@ -15,20 +15,23 @@ commands.
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from operator import attrgetter
-from typing import Any
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import Command
 
+from . import eviction, line_changes
 from .admission import Admission, Growth
 from .collection import Collection
 from .commands import CONTINUED, BeginLarge, DecideLarge, Message, SettleLarge, StagePart
-from .conditional_writes import ConditionalWriteStore, apply_edit, mismatch, version_of
+from .conditional_writes import apply_edit, await_holders, failed, mismatch, resolve, store_changes, version_of
 from .large_commit_state import LargeCommitState, Progress
 from .line import Removed, Written
+from .results import WriteResult
+from .store import LineStore
 from .subscriptions import MESSAGES_TOPIC
-from .tables.kept_replies import REPLIED_TOPIC, Replied
+from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 from .tables.key_tags import key_tag
 from .used_names import read_names, tag_name, written_names
 
@@ -37,132 +40,144 @@ SETTLED_PER_ENTRY_MAX = 500
 #: An entry publishes no further message after this many bytes, so that subscribers can keep up.
 PUBLISHED_BYTES_MAX = 1 << 20
 
-RESERVED = {"ok": False, "reason": "overloaded", "detail": "A long command is using this key; try again."}
-DISCARDED = {"ok": False, "reason": "overloaded", "detail": "The large commit was discarded."}
+RESERVED: WriteResult = {
+    "ok": False,
+    "reason": "overloaded",
+    "detail": "A long command is using this key; try again.",
+}
+DISCARDED: WriteResult = {"ok": False, "reason": "overloaded", "detail": "The large commit was discarded."}
 
 
-class LargeCommitStore(ConditionalWriteStore):
-    def must_wait(self, command: Any, time_ms: int) -> bool:
-        """Returns whether a command at this cluster time would disturb the large commit, or see a part of it."""
-        large, read = self.large, read_names(command)
-        if large is None:
-            return False
-        changed = self.changed_names(read, written_names(command), time_ms, with_tags=bool(large.tags))
-        return any(map(large.has, changed)) or not self.unsettled.keys().isdisjoint(read)
+def must_wait(store: LineStore, command: Command, time_ms: int) -> bool:
+    """Returns whether a command at this cluster time would disturb the large commit, or see a part of it."""
+    large, read = store.large, read_names(command)
+    if large is None:
+        return False
+    changed = changed_names(store, read, written_names(command), time_ms, with_tags=bool(large.tags))
+    return any(map(large.has, changed)) or not store.unsettled.keys().isdisjoint(read)
 
-    def changed_names(
-        self, read: Iterable[str], written: Iterable[str], time_ms: int, *, with_tags: bool
-    ) -> Iterator[str]:
-        """Yields the keys and tags that a command changes. A read removes a line that has expired."""
-        for name in written:
-            yield name
-            if with_tags:
-                yield tag_name(key_tag(name))
-        yield from (name for name in read if (line := self._row(name)) and not self.is_live(line, time_ms))
 
-    def add_expected_growth(
-        self, growth: Growth, part: StagePart, edited: Mapping[str, Collection], context: ApplyContext
-    ) -> None:
-        """Adds to `growth` what applying the part would add. `edited` has the results of its edits."""
-        find = partial(self.line_at, time_ms=context.time_ms)
-        rows = {key: find(key) for key, *_ in part.changes}
-        self._add_growth(growth, rows, self._resolve(context, part, rows, edited, find, context.time_ms)[0])
+def changed_names(
+    store: LineStore, read: Iterable[str], written: Iterable[str], time_ms: int, *, with_tags: bool
+) -> Iterator[str]:
+    """Yields the keys and tags that a command changes. A read removes a line that has expired."""
+    for name in written:
+        yield name
+        if with_tags:
+            yield tag_name(key_tag(name))
+    yield from (name for name in read if (line := store.row(name)) and not store.is_live(line, time_ms))
 
-    def expected_refusal(self, growth: Growth, purpose: int) -> dict[str, Any] | None:
-        """Returns the result with which a decision would reject this growth now, or None."""
-        # `refusal` records the usage. Only an entry may change that record, because it is replicated.
-        admission = Admission(self._lines.usage)
-        admission.lowest = dict(self._admission.lowest)
-        return admission.refusal(self.policy, self._limit, growth, purpose, self._tags.live_count, None)
 
-    def _begin_large(self, context: ApplyContext, command: BeginLarge) -> dict[str, Any]:
-        self._discard_undecided()
-        if self.large is not None:
-            return self._failed(context, dict(RESERVED))
-        self._set_large(LargeCommitState(Progress(command.node, context.time_ms, self.outages_ms)))
+def add_expected_growth(
+    store: LineStore, growth: Growth, part: StagePart, edited: Mapping[str, Collection], context: ApplyContext
+) -> None:
+    """Adds to `growth` what applying the part would add. `edited` has the results of its edits."""
+    find = partial(store.line_at, time_ms=context.time_ms)
+    rows = {key: find(key) for key, *_ in part.changes}
+    eviction.add_growth(store, growth, rows, resolve(store, context, part, rows, edited, find, context.time_ms)[0])
+
+
+def expected_refusal(store: LineStore, growth: Growth, purpose: int) -> WriteResult | None:
+    """Returns the result with which a decision would reject this growth now, or None."""
+    # `refusal` records the usage. Only an entry may change that record, because it is replicated.
+    admission = Admission(store.lines.usage)
+    admission.lowest = dict(store.admission.lowest)
+    return admission.refusal(store.policy, store.in_force, growth, purpose, store.tags.live_count, None)
+
+
+def begin_large(store: LineStore, context: ApplyContext, command: BeginLarge) -> WriteResult:
+    discard_undecided(store)
+    if store.large is not None:
+        return failed(context, RESERVED.copy())
+    store.set_large(LargeCommitState(Progress(command.node, context.time_ms, store.outages_ms)))
+    return {"ok": True}
+
+
+def stage_part(store: LineStore, context: ApplyContext, command: StagePart) -> WriteResult:
+    large = store.large
+    if large is None or large.progress.is_decided:
+        return failed(context, DISCARDED.copy())
+    progress = large.progress
+    find = partial(store.line_at, time_ms=progress.time_ms)
+    context.spend(len(command.versions) + len(command.changes))
+    for key, version in command.versions:
+        line = find(key)
+        if version != version_of(line):
+            discard_undecided(store)
+            return failed(context, mismatch(key, line))
+        large.names[key] = None
+        if line is not None and line.tags:
+            large.tags.update(dict.fromkeys(map(tag_name, line.tags)))
+    # `live` removes a line that was already dead for the command, and reports its expiry.
+    rows = {key: find(key) or line_changes.live(store, context, key) for key, *_ in command.changes}
+    edited = {}
+    for edit in command.edits:
+        key, _, base, _ = edit
+        line = None if base is None else find(base)
+        value = large.unfinished if base == CONTINUED else None if line is None else line.value
+        edited[key] = apply_edit(context, edit, value)
+        large.unfinished = Collection("") if key in rows else edited[key]
+    written, removed = resolve(store, context, command, rows, edited, find, progress.time_ms)
+    eviction.add_growth(store, progress.growth, rows, written)
+    progress.parts += 1
+    large.changes.update({each.key: each for each in written})
+    large.changes.update({each.key: each for each in removed})
+    large.tags.update({tag_name(tag): None for each in written for tag in each.tags})
+    large.messages += command.messages
+    large.replies += [command.replies] if command.replies else []
+    for text in command.scripts:
+        store.scripts.load(text)
+    return {"ok": True}
+
+
+def decide_large(store: LineStore, context: ApplyContext, command: DecideLarge) -> WriteResult:
+    large = store.large
+    discard_undecided(store)
+    if large is None or large.progress.is_decided or large.progress.parts != command.parts:
+        return failed(context, DISCARDED.copy())
+    progress = large.progress
+    refusal = eviction.growth_refusal(store, progress.growth, command.purpose)
+    if refusal is not None:
+        return failed(context, refusal)
+    progress.is_decided, progress.seen_index, large.names = True, command.seen_index, {}
+    store.set_large(large)
+    store.spared_from = context.index
+    # No client may see a new line while a node that has not applied this entry can still serve an old one.
+    await_holders(store, context)
+    return settle_large(store, context, SettleLarge())
+
+
+def settle_large(store: LineStore, context: ApplyContext, command: SettleLarge) -> WriteResult:
+    discard_undecided(store)
+    large = store.large
+    if large is None:
         return {"ok": True}
+    progress = large.progress
+    # The messages go first. Otherwise a command that has seen a new line could publish ahead of them.
+    messages = _take_messages(large)
+    count = 0 if large.messages else min(SETTLED_PER_ENTRY_MAX, len(large.changes))
+    changes = [large.changes.popitem()[1] for _ in range(count)]
+    changes.sort(key=attrgetter("key"))
+    outage_ms = store.outages_ms - progress.outages_ms
+    written = [_after_outage(each, outage_ms) for each in changes if isinstance(each, Written)]
+    eviction.add_growth(store, progress.growth, [each.key for each in changes], written, -1)
+    store_changes(store, context, progress.node, written, [each for each in changes if isinstance(each, Removed)])
+    if messages:
+        context.spend(len(messages))
+        context.events.append((MESSAGES_TOPIC, messages))
+    if not large.changes and not large.messages:
+        store.set_large(None)
+        if large.replies:
+            replied = Replied(context.index, progress.time_ms, large.replies)
+            store.replies.add(progress.node, replied, progress.seen_index)
+            event: RepliedEvent = progress.node, replied, [each.key for each in changes]
+            context.events.append((REPLIED_TOPIC, event))
+    return {"ok": True}
 
-    def _stage_part(self, context: ApplyContext, command: StagePart) -> dict[str, Any]:
-        large = self.large
-        if large is None or large.progress.is_decided:
-            return self._failed(context, dict(DISCARDED))
-        progress = large.progress
-        find = partial(self.line_at, time_ms=progress.time_ms)
-        context.spend(len(command.versions) + len(command.changes))
-        for key, version in command.versions:
-            line = find(key)
-            if version != version_of(line):
-                self._discard_undecided()
-                return self._failed(context, mismatch(key, line))
-            large.names[key] = None
-            if line is not None and line.tags:
-                large.tags.update(dict.fromkeys(map(tag_name, line.tags)))
-        # `_live` removes a line that was already dead for the command, and reports its expiry.
-        rows = {key: find(key) or self._live(context, key) for key, *_ in command.changes}
-        edited = {}
-        for edit in command.edits:
-            key, _, base, _ = edit
-            line = None if base is None else find(base)
-            value = large.unfinished if base == CONTINUED else None if line is None else line.value
-            edited[key] = apply_edit(context, edit, value)
-            large.unfinished = Collection("") if key in rows else edited[key]
-        written, removed = self._resolve(context, command, rows, edited, find, progress.time_ms)
-        self._add_growth(progress.growth, rows, written)
-        progress.parts += 1
-        large.changes.update({each.key: each for each in written})
-        large.changes.update({each.key: each for each in removed})
-        large.tags.update({tag_name(tag): None for each in written for tag in each.tags})
-        large.messages += command.messages
-        large.replies += [command.replies] if command.replies else []
-        for text in command.scripts:
-            self.scripts.load(text)
-        return {"ok": True}
 
-    def _decide_large(self, context: ApplyContext, command: DecideLarge) -> dict[str, Any]:
-        large = self.large
-        self._discard_undecided()
-        if large is None or large.progress.is_decided or large.progress.parts != command.parts:
-            return self._failed(context, dict(DISCARDED))
-        progress = large.progress
-        refusal = self._growth_refusal(progress.growth, command.purpose)
-        if refusal is not None:
-            return self._failed(context, refusal)
-        progress.is_decided, progress.seen_index, large.names = True, command.seen_index, {}
-        self._set_large(large)
-        self._spared_from = context.index
-        # No client may see a new line while a node that has not applied this entry can still serve an old one.
-        self._await_holders(context)
-        return self._settle_large(context, SettleLarge())
-
-    def _settle_large(self, context: ApplyContext, command: SettleLarge) -> dict[str, Any]:
-        self._discard_undecided()
-        large = self.large
-        if large is None:
-            return {"ok": True}
-        progress = large.progress
-        # The messages go first. Otherwise a command that has seen a new line could publish ahead of them.
-        messages = _take_messages(large)
-        count = 0 if large.messages else min(SETTLED_PER_ENTRY_MAX, len(large.changes))
-        changes = [large.changes.popitem()[1] for _ in range(count)]
-        changes.sort(key=attrgetter("key"))
-        outage_ms = self.outages_ms - progress.outages_ms
-        written = [_after_outage(each, outage_ms) for each in changes if isinstance(each, Written)]
-        self._add_growth(progress.growth, [each.key for each in changes], written, -1)
-        self._store(context, progress.node, written, [each for each in changes if isinstance(each, Removed)])
-        if messages:
-            context.spend(len(messages))
-            context.events.append((MESSAGES_TOPIC, messages))
-        if not large.changes and not large.messages:
-            self._set_large(None)
-            if large.replies:
-                replied = Replied(context.index, progress.time_ms, large.replies)
-                self.replies.add(progress.node, replied, progress.seen_index)
-                context.events.append((REPLIED_TOPIC, (progress.node, replied, [each.key for each in changes])))
-        return {"ok": True}
-
-    def _discard_undecided(self) -> None:
-        if self._is_frozen:
-            self._set_large(None)
+def discard_undecided(store: LineStore) -> None:
+    if store.is_frozen:
+        store.set_large(None)
 
 
 def _after_outage(written: Written, outage_ms: int) -> Written:

@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import Any
+
+from mufakat_server.services.base.replicated.command import Command
 
 from .commands import Barrier, ConditionalWrite, Delete, Fill, FillMany, Incr, Invalidate, Joined, Put, PutMany
 
@@ -12,7 +13,7 @@ def tag_name(tag: str) -> str:
     return f"\2{tag}"
 
 
-def read_names(command: Any) -> Sequence[str]:
+def read_names(command: Command | None) -> Sequence[str]:
     if isinstance(command, ConditionalWrite):
         return [key for key, _ in command.versions]
     if isinstance(command, FillMany):
@@ -20,7 +21,7 @@ def read_names(command: Any) -> Sequence[str]:
     return (command.key,) if isinstance(command, Fill) else ()
 
 
-def written_names(command: Any) -> Sequence[str]:
+def written_names(command: Command | None) -> Sequence[str]:
     if isinstance(command, Put | Delete | Incr):
         return (command.key,)
     if isinstance(command, ConditionalWrite | PutMany):
@@ -30,7 +31,7 @@ def written_names(command: Any) -> Sequence[str]:
     return (tag_name(command.tag),) if isinstance(command, Invalidate) else ()
 
 
-def count_keys(command: Any) -> int:
+def count_keys(command: Command) -> int:
     """Returns the number of keys that the command uses. It determines how many dead lines the entry frees."""
     if isinstance(command, ConditionalWrite):
         return len({*map(itemgetter(0), command.changes), *map(itemgetter(0), command.versions)})

@@ -96,7 +96,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
         return NO_ARRAY if reply is None else reply
 
     # A long command may delay the attempt. The client must then be a waiter, so that its disconnect is noticed.
-    is_quick, demands = session.call.node().machine.inner.large is None, wait.demands
+    is_quick, demands = session.call.node().machine.inner.store.large is None, wait.demands
     is_tried = (wait.tries_first or waiters.has_spare(demands)) if is_quick else waiters.would_fail(demands)
     if is_tried and (reply := await attempt()) is not NO_ARRAY:
         return reply

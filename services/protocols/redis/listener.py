@@ -18,6 +18,7 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 
 from .client_state.subscription_table import SubscriptionTable
@@ -80,8 +81,8 @@ class RedisListener:
         subscribers_of(context)
         self._subscription_table = context.parts[SubscriptionTable] = SubscriptionTable(context)
         self._channels = context.parts[Channels] = Channels(context, self._subscription_table)
-        context.parts[Waiters] = Waiters(context.nodes[GROUP], self._subscription_table)
-        context.parts[Tracking] = Tracking(context.nodes[GROUP])
+        context.parts[Waiters] = Waiters(replica_of(context), self._subscription_table)
+        context.parts[Tracking] = Tracking(replica_of(context))
         context.parts[Watches] = Watches(context.nodes[GROUP])
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[CommandCounts] = CommandCounts(context.metrics)

@@ -64,7 +64,7 @@ class LocalReads:
         await self._context.wait_started(GROUP, ENDLESS)
         if not self.is_atomic:
             return None
-        store = await self._call.linearizable()
+        store = (await self._call.linearizable()).store
 
         def find(name: str) -> Row | None:
             line: Row | None = store.line_at(name, staged.now_ms)

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from functools import partial
 
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.reading import Row
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.tables.scripts import Scripts
 
@@ -18,7 +18,7 @@ from .staging.changes import StagedChanges
 class Views:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         self._interpreter = self.new_interpreter()
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self.scripts = Scripts()
@@ -41,7 +41,7 @@ class Views:
         self, find: Callable[[str], Row | None] | None = None, now_ms: int | None = None, *, is_partial: bool = False
     ) -> StagedChanges:
         """Returns a new view, by default of this node's replica at the current time."""
-        store, is_upgraded = self._node.machine.inner, self.is_upgraded
+        store, is_upgraded = self._node.machine.inner.store, self.is_upgraded
         if now_ms is None:
             now_ms = max(self._node.cluster_time_ms(), self._node.applier.applied_time_ms)
         find = find or partial(store.line_at, time_ms=now_ms)

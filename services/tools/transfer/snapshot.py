@@ -20,7 +20,7 @@ class Snapshot:
         #: The Unix time of the backup, and the cluster time of its last entry.
         self.taken_ms, self._time_ms = backup.head.taken_ms, backup.meta.time_ms
         machine: Any = loaded_machine(GROUP, _shown(backup_chunks(backup.path), backup.end.size), str(backup.path))
-        store: LineStore = machine.inner
+        store: LineStore = machine.inner.store
         found = (store.line_at(name, self._time_ms) for name in store.page("", "", store.statistics().lines))
         #: The live lines by name. Their `expiry_date_ms` may be missing; `_expiry_ms` derives it.
         self.lines = {line.key: line for line in found if line is not None}

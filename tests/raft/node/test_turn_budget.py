@@ -93,7 +93,7 @@ class Alone(Driver):
     def left(self) -> int:
         """The number of messages or cache lines in the state machine."""
         inner = self.machine.inner
-        return len(inner.store.messages) if isinstance(inner, QueueMachine) else inner.statistics().lines
+        return len(inner.store.messages) if isinstance(inner, QueueMachine) else inner.store.statistics().lines
 
     def turns(self) -> Iterator[int]:
         """Runs turns until the replica is idle. Yields the number of items that each turn removed."""
@@ -172,4 +172,4 @@ def test_batch_that_spans_several_turns_is_applied_in_order(cache):
 
     assert len(set(applied)) > 2
     assert applied == sorted(applied)
-    assert (applied[-1], cache.machine.inner.line("k").value) == (2_000, b"1999")
+    assert (applied[-1], cache.machine.inner.store.line("k").value) == (2_000, b"1999")

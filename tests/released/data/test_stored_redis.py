@@ -72,7 +72,7 @@ def test_pinned_keys_are_still_not_evicted(world: World) -> None:
 @archives_of("b5d9ecf4", "8ce8e026")
 def test_subscribers_of_the_killed_nodes_are_removed(world: World) -> None:
     def tables() -> list[object]:
-        return [node.context.nodes["cache"].machine.inner.subscriptions.tables for node in world.nodes.values()]
+        return [node.context.nodes["cache"].machine.inner.store.subscriptions.tables for node in world.nodes.values()]
 
     world.until(lambda: not any(tables()), 30, "the stored subscriptions are removed")
 

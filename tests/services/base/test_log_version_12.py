@@ -53,10 +53,10 @@ def test_values_and_kept_places_are_restored():
 
 
 def test_renewed_lease_and_initial_ttl_are_restored():
-    machine = restored("cache")
+    store = restored("cache").store
 
-    assert machine.line("n").value == b"2"
-    assert machine.fill_lease("k").expires_at - machine.line("n").expires_at == 39_999
+    assert store.line("n").value == b"2"
+    assert store.fill_lease("k").expires_at - store.line("n").expires_at == 39_999
 
 
 if __name__ == "__main__":

@@ -52,7 +52,7 @@ def test_commit_with_duplicate_keys_is_applied_without_an_error():
     answer = log.apply(ConditionalWrite(*unpack(pack([[("a", 0), ("a", 0)], odd, "node1"]))))
 
     assert answer["found"] == [False] * 6
-    assert (log.machine.line("a").value, log.machine.line("b").value) == (b"4", b"1")
+    assert (log.machine.store.line("a").value, log.machine.store.line("b").value) == (b"4", b"1")
     assert observable(copy(log.machine)) == observable(log.machine)
 
 
@@ -78,7 +78,7 @@ def test_limit_below_the_pinned_lines_keeps_them_and_allows_writes():
     assert [log(Put(key, b"1", "node1"))["ok"] for key in "abc"] == [True] * 3
     assert log(commit(pin("p1", ttl_ms=2_000)))["ok"]
     assert log(commit(pin("d")))["reason"] == "quota"
-    assert log.machine.inner.page("", "", 9) == ["c", "p0", "p1", "p2", "p3", "p4"]
+    assert log.machine.inner.store.page("", "", 9) == ["c", "p0", "p1", "p2", "p3", "p4"]
     # Nothing may be due now, or the leader would append entries forever.
     assert log.machine.next_due_ms() > log.time_ms
 
@@ -113,7 +113,7 @@ def test_retried_commit_is_applied_once():
     again = log.apply(numbered(1, put("a")))
 
     assert again == {"ok": True, "version": first["version"], "time_ms": first["time_ms"]}
-    assert log.machine.line("a").value == b"2"
+    assert log.machine.store.line("a").value == b"2"
 
 
 def test_a_commit_that_failed_is_not_applied_later():
@@ -126,7 +126,7 @@ def test_a_commit_that_failed_is_not_applied_later():
     assert log.apply(numbered(1, put("a", b"5"), a=0)) == refused
     assert log.apply(numbered(2, put("b")))["ok"]
     assert not log.apply(numbered(1, put("a", b"5"), a=0))["ok"]
-    assert log.machine.line("a") is None
+    assert log.machine.store.line("a") is None
 
 
 def test_restore_keeps_the_last_commit_of_each_sender_and_all_scripts():
@@ -136,9 +136,9 @@ def test_restore_keeps_the_last_commit_of_each_sender_and_all_scripts():
     log = log.restored()
 
     assert log(numbered(1, put("a")))["version"] == told["version"]
-    assert log.machine.inner.scripts.get(digest_of(b"return 2")) == b"return 2"
+    assert log.machine.inner.store.scripts.get(digest_of(b"return 2")) == b"return 2"
     log(numbered(2, scripts=(FLUSH, b"return 3")))
-    assert [["script", b"return 3"]] == list(log.machine.inner.scripts.rows())
+    assert [["script", b"return 3"]] == list(log.machine.inner.store.scripts.rows())
 
 
 def test_oldest_script_is_evicted_first():

@@ -26,6 +26,7 @@ from mufakat_server.services.cache.replicated.commands import (
     SettleLarge,
     StagePart,
 )
+from mufakat_server.services.cache.replicated.eviction import is_over
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import Log, lines_of, observable
@@ -57,7 +58,7 @@ def begin_large(log, staged):
 
 
 def finish(log):
-    while log.machine.large is not None or log.machine._is_over():
+    while log.machine.store.large is not None or is_over(log.machine.store):
         log.apply(SettleLarge())
 
 
@@ -179,7 +180,7 @@ def test_shared_tag_counts_once_against_the_quota():
     while log.apply(Put(f"{log.index}", b"1", "node1", tags=("shared",)))["ok"]:
         pass
 
-    assert 13_500 < log.machine.statistics().bytes <= 14_000
+    assert 13_500 < log.machine.store.statistics().bytes <= 14_000
 
 
 def test_initial_policy_does_not_replace_a_chosen_one():
@@ -226,7 +227,7 @@ def random_command(rng, large):
 
 def eviction_order(machine):
     """A reference that sorts all lines."""
-    tier_of = {category: number for number, tier in enumerate(machine.policy.tiers) for category in tier}
+    tier_of = {category: number for number, tier in enumerate(machine.store.policy.tiers) for category in tier}
     lines = [line for line in lines_of(machine) if line.category in tier_of]
     return [line.key for line in sorted(lines, key=lambda line: (tier_of[line.category], line.touched, line.key))]
 
@@ -239,8 +240,8 @@ def test_random_commands_evict_in_the_order_of_the_policy_also_after_a_restore(m
     log = cache(**limits)
     for _ in range(500):
         machine, twin = log.machine, log.restored(**limits)
-        command = random_command(rng, machine.large)
-        is_quiet, order = machine.large is None and not machine._is_over(), eviction_order(machine)
+        command = random_command(rng, machine.store.large)
+        is_quiet, order = machine.store.large is None and not is_over(machine.store), eviction_order(machine)
         log.time_ms = twin.time_ms = log.time_ms + 1
 
         assert log.apply(command) == twin.apply(command)
@@ -249,9 +250,9 @@ def test_random_commands_evict_in_the_order_of_the_policy_also_after_a_restore(m
         usage = Usage()
         for line in lines_of(machine):
             usage.add(line)
-        assert usage == machine._lines.usage
+        assert usage == machine.store.lines.usage
         evicted = [each.key for each in log.transitions if each.cause == "evict"]
-        if is_quiet and machine.protected_usage()[0] < 16 and machine.protected_usage()[1] < 9000:
+        if is_quiet and machine.store.protected_usage()[0] < 16 and machine.store.protected_usage()[1] < 9000:
             changed = {each.key for each in log.transitions if each.cause != "evict"}
             assert evicted == [key for key in order if key not in changed][: len(evicted)]
             compared += len(evicted)

@@ -35,7 +35,7 @@ def test_waiters_are_notified_of_a_lease_expiry_without_a_command():
     log.advance(log.machine.next_due_ms() - log.time_ms)
 
     assert log.ended() == ["k"]
-    assert (log.machine.next_due_ms(), log.machine.statistics().fill_leases) == (None, 0)
+    assert (log.machine.next_due_ms(), log.machine.store.statistics().fill_leases) == (None, 0)
 
 
 def test_renewal_keeps_earlier_invalidations_and_revives_no_lease():
@@ -46,7 +46,7 @@ def test_renewal_keeps_earlier_invalidations_and_revives_no_lease():
     log.advance(2_000)
     log.apply(RenewLeases((("e", ended),), 5_000))
 
-    assert (log.machine.lease_token("k"), log.machine.lease_token("e")) == (kept, None)
+    assert (log.machine.store.lease_token("k"), log.machine.store.lease_token("e")) == (kept, None)
     assert log.apply(Put("k", b"1", "node1", tags=("t",), lease=kept))["reason"] == "lease_lost"
 
 
@@ -72,7 +72,7 @@ def test_lease_granted_to_several_nodes_ends_when_all_return_it():
             for _ in range(2):
                 log.apply(ReturnLeases((("k", 1, told),)))
 
-            assert log.machine.lease_token("k") == (1 if position < 3 else None), order
+            assert log.machine.store.lease_token("k") == (1 if position < 3 else None), order
 
 
 def test_node_must_return_the_latest_grant_of_a_lease():
@@ -82,11 +82,11 @@ def test_node_must_return_the_latest_grant_of_a_lease():
     log.apply(ReturnLeases((("k", 1, 1),)))
     log = log.restored()
 
-    lease = log.machine.fill_lease("k")
+    lease = log.machine.store.fill_lease("k")
     assert [lease.grant_index_of(f"{node}:boot") for node in ("node1", "node2", "node3")] == [3, 2, None]
     log.apply(ReturnLeases((("k", 1, 3),)))
-    assert log.machine.fill_leases_of("node2:boot") == [log.machine.fill_lease("k")]
-    assert log.machine.fill_leases_of("node1:boot") == []
+    assert log.machine.store.fill_leases_of("node2:boot") == [log.machine.store.fill_lease("k")]
+    assert log.machine.store.fill_leases_of("node1:boot") == []
 
 
 def test_number_of_nodes_per_lease_is_limited(monkeypatch):

@@ -67,11 +67,12 @@ class WatchedLog(SharedLog):
 
     def append(self, command: bytes) -> dict[str, Any]:
         machine = self.nodes[0].machine.inner
-        before = [machine.lease_token(key) for key in KEYS]
+        before = [machine.store.lease_token(key) for key in KEYS]
         answers = super().append(command)
         if unpack(command)[0] == ReturnLeases.OP:
             for key, token in zip(KEYS, before, strict=True):
-                assert token is None or machine.lease_token(key) == token or not self.having[token], "was given back"
+                is_kept = machine.store.lease_token(key) == token
+                assert token is None or is_kept or not self.having[token], "was given back"
         return answers
 
 
@@ -127,7 +128,7 @@ class Crowd:
             Delete(key, lease=token),
             Delete(key),
         ]
-        lease = self.nodes[node].machine.inner.fill_lease(key)
+        lease = self.nodes[node].machine.inner.store.fill_lease(key)
         if lease is None or lease.expires_at - self.log.time_ms < LONG_MS // 2:
             # Only short leases may be abandoned. A lease that remains at the end was therefore leaked by a node.
             uses += [Invalidate("t"), None]
@@ -164,4 +165,4 @@ async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed
         assert (lines._wait_lists, lines._held_leases, len(lines._to_return), lines.waiting) == ({}, {}, 0, 0)
     machines = [node.machine for node in crowd.nodes.values()]
     assert len({tuple(machine.snapshot()) for machine in machines}) == 1
-    assert machines[0].inner.statistics().fill_leases == 0
+    assert machines[0].inner.store.statistics().fill_leases == 0

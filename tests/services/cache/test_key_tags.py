@@ -54,7 +54,7 @@ def test_entry_of_an_older_version_keeps_the_line(command):
     context.version = KEY_TAGS_SINCE - 1
     log.machine.apply(context, command)
 
-    assert log.machine.line("a")
+    assert log.machine.store.line("a")
 
 
 def test_rejected_change_and_released_lease_keep_the_line():
@@ -76,7 +76,7 @@ def test_only_a_deletion_of_the_announced_key_rejects_a_fill(command):
         log.apply(deletion(range(first, first + KEYS_MAX)))
 
     assert (command == Delete("8")) == log.apply(Put("a", b"1", "node1", tags=TAGS, lease=lease))["ok"]
-    assert not log.machine._fill_leases.announced
+    assert not log.machine.store.fill_leases.announced
 
 
 @pytest.mark.parametrize("command", CHANGES[2:])
@@ -94,7 +94,7 @@ def test_write_rejects_a_fill_that_has_announced_writes(command, marker, version
     log = log.restored()
 
     assert is_stored == log.apply(Put("a", b"1", "node1", tags=TAGS, lease=lease))["ok"]
-    assert not log.machine._fill_leases.announced
+    assert not log.machine.store.fill_leases.announced
 
 
 @pytest.mark.long
@@ -106,7 +106,7 @@ def test_largest_commit_hides_all_lines_and_later_entries_free_them():
 
     assert all(log.apply(deletion(range(KEYS_MAX)))["found"])
     assert len(log.transitions) <= SWEPT_PER_ENTRY_MAX
-    assert not any(log.machine.line(line.key) for line in lines_of(log.machine))
+    assert not any(log.machine.store.line(line.key) for line in lines_of(log.machine))
     twin = log.restored()
     while log.machine.next_due_ms() is not None:
         log.advance(1)

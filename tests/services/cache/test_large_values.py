@@ -144,11 +144,11 @@ async def test_a_large_frame_waits_for_memory_and_its_client_gets_pongs(single, 
 
     sending = asyncio.create_task(socket.send_json([[1, "cache.put", {"key": "k", "val": VALUE}]]))
     assert [WSMsgType.PONG] * 5 == [(await socket.receive()).type for _ in range(5)]
-    assert not single.machine.has("k")
+    assert not single.machine.store.has("k")
     budget.release(budget.bytes_max)
 
     await sending
-    await eventually(lambda: single.machine.has("k") and not budget.used)
+    await eventually(lambda: single.machine.store.has("k") and not budget.used)
 
 
 async def test_a_client_that_stops_within_a_large_frame_is_disconnected(single, monkeypatch):
@@ -228,7 +228,7 @@ async def test_a_write_above_the_size_of_an_entry_is_applied_once(single):
     again = await single.post("/cache/put", body, headers=headers)
 
     assert again == {**first, "replayed": True}
-    assert len(single.machine.line("k").value) == 5 * len(VALUE) + 2
+    assert len(single.machine.store.line("k").value) == 5 * len(VALUE) + 2
     await single.post("/cache/put", {**body, "val": VALUE}, status=422, headers=headers)
 
 
@@ -237,7 +237,7 @@ async def test_a_write_whose_pieces_are_lost_is_known_to_have_failed(single):
 
     await single.post("/cache/put", {"key": "k", "val": VALUE}, status=503)
 
-    assert not single.machine.has("k")
+    assert not single.machine.store.has("k")
 
 
 async def test_a_write_of_a_reserved_key_is_retried_only_until_its_deadline(single):
@@ -247,7 +247,7 @@ async def test_a_write_of_a_reserved_key_is_retried_only_until_its_deadline(sing
 
         answer = await single.post("/cache/put", {"key": "k", "val": 1}, status=status, headers=headers)
 
-        assert answer["ok"] == single.machine.has("k")
+        assert answer["ok"] == single.machine.store.has("k")
 
 
 async def test_the_limit_of_a_command_applies_below_that_of_a_body(single):

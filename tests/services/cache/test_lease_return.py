@@ -23,7 +23,7 @@ from tests.tiers import needs_pollrdhup
 
 def token(cluster: Cluster, key: str = "k") -> int | None:
     """Returns the token of the key's current lease, or None."""
-    return cluster.replica().machine.inner.lease_token(key)
+    return cluster.replica().machine.inner.store.lease_token(key)
 
 
 async def test_lease_is_returned_if_the_connection_closes_before_the_response(cluster):

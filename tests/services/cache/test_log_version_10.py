@@ -31,7 +31,7 @@ def test_stored_entries_and_snapshot_give_the_same_state():
     assert list(replayed(entries).machine.snapshot()) == chunks
     log = replayed(entries).restored()
 
-    fills = [Put(key, b"1", "node1", tags=(TAG,), lease=log.machine.inner.lease_token(key)) for key in "ab"]
+    fills = [Put(key, b"1", "node1", tags=(TAG,), lease=log.machine.inner.store.lease_token(key)) for key in "ab"]
     assert [log(fill).get("reason") for fill in fills] == ["lease_lost", None]
 
 

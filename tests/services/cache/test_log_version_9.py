@@ -71,7 +71,7 @@ def test_stored_entries_and_snapshot_give_the_same_lines():
         assert list(log.machine.snapshot()) == chunks
         for entry in later:
             log.apply(entry)
-        store = log.machine.inner
+        store = log.machine.inner.store
         lines = map(store.line, store.page("", "", 10))
         assert store.policy.name == "volatile-lru"
         assert {line.key: (line.category, store.deadline_of(line), line.expiry_date_ms) for line in lines} == {

@@ -19,7 +19,7 @@ def test_incr_rejects_a_value_that_is_not_a_64_bit_integer(value):
     answer = log.apply(Incr("k", 1, "node1"))
 
     assert answer == {"ok": False, "reason": "not_an_integer", "key": "k", "version": 1}
-    assert log.machine.line("k").value == value
+    assert log.machine.store.line("k").value == value
 
 
 # Sweeps
@@ -36,7 +36,7 @@ def test_an_entry_sweeps_fewer_lines_that_have_many_tags(version, swept):
 
     log.machine.advance(context)
 
-    assert log.machine.statistics().expired == swept
+    assert log.machine.store.statistics().expired == swept
     assert (log.machine.next_due_ms() is None) == (swept == 300)
 
 
@@ -45,11 +45,11 @@ def test_advance_sweeps_an_expired_line_at_next_due_ms():
     log.apply(Put("k", b"1", "node1", ttl_ms=10_001))
     log.advance(10_001)
     # The line is no longer visible, but its sweep is not due yet.
-    assert (log.machine.line("k"), log.machine.statistics().lines) == (None, 1)
+    assert (log.machine.store.line("k"), log.machine.store.statistics().lines) == (None, 1)
 
     log.advance(log.machine.next_due_ms() - log.time_ms)
 
-    assert (log.machine.statistics().lines, log.machine.next_due_ms()) == (0, None)
+    assert (log.machine.store.statistics().lines, log.machine.next_due_ms()) == (0, None)
     assert [(each.cause, each.after.holders) for each in log.transitions] == [("expire", ())]
 
 
@@ -60,14 +60,14 @@ def test_a_mass_expiry_is_swept_in_bounded_steps():
         log.apply(Put(f"k{number}", b"1", "node1", ttl_ms=1000))
 
     log.apply(Put("a", b"1", "node1"), after_ms=5000)
-    assert log.machine.statistics().expired == SWEPT_PER_KEY
+    assert log.machine.store.statistics().expired == SWEPT_PER_KEY
     log.apply(PutMany(tuple((f"l{number}", b"1", None, None) for number in range(1000)), "node1"))
-    assert log.machine.statistics().expired == SWEPT_PER_KEY + SWEPT_PER_ENTRY_MAX
+    assert log.machine.store.statistics().expired == SWEPT_PER_KEY + SWEPT_PER_ENTRY_MAX
     log.advance(0)
-    assert log.machine.statistics().lines == 1 + 1000 + 10
+    assert log.machine.store.statistics().lines == 1 + 1000 + 10
     assert log.machine.next_due_ms() <= log.time_ms
     log.advance(0)
-    assert log.machine.statistics().lines == 1 + 1000
+    assert log.machine.store.statistics().lines == 1 + 1000
 
 
 # Eviction
@@ -79,11 +79,11 @@ def test_lines_are_evicted_until_the_bytes_fit_but_never_the_newest():
         log.apply(Put(key, b"x" * 9, "node1", ttl_ms=1000))
 
     log.apply(Put("d", b"x" * 14, "node1"))
-    assert log.machine.page("", "", 10) == ["c", "d"]
-    assert log.machine.statistics().bytes == 25 + 2 * LINE_OVERHEAD_BYTES
+    assert log.machine.store.page("", "", 10) == ["c", "d"]
+    assert log.machine.store.statistics().bytes == 25 + 2 * LINE_OVERHEAD_BYTES
     log.apply(Put("big", b"x" * 700, "node1"))
 
-    assert log.machine.page("", "", 10) == ["big"]
+    assert log.machine.store.page("", "", 10) == ["big"]
     assert [(each.cause, each.key) for each in log.transitions] == [("write", "big"), ("evict", "c"), ("evict", "d")]
 
 
@@ -99,7 +99,7 @@ def crowded() -> Log:
     log = Log(CacheMachine(bytes_max=FULL_BYTES))
     for number in range(4_000):
         log.apply(Put(f"{number:07}", b"1", "node1"))
-    assert log.machine.statistics().evicted == 0
+    assert log.machine.store.statistics().evicted == 0
     log.apply(Put("large", LARGE, "node1"))
     return log
 
@@ -125,23 +125,23 @@ def test_eviction_keeps_up_with_batches_that_have_many_tags():
 
         assert log.apply(PutMany(lines, "node1"))["ok"]
 
-    assert log.machine.statistics().lines == 2_000
+    assert log.machine.store.statistics().lines == 2_000
 
 
 def test_one_entry_evicts_a_bounded_number_of_lines(crowded):
     """The remaining evictions are due immediately, until the cache is within its limit. A restored replica agrees."""
     again = crowded.restored(bytes_max=FULL_BYTES)
-    evicted = [crowded.machine.statistics().evicted]
+    evicted = [crowded.machine.store.statistics().evicted]
     while crowded.machine.next_due_ms() is not None:
         assert crowded.machine.next_due_ms() <= crowded.time_ms
         crowded.advance(0)
         again.advance(0)
         assert observable(again.machine) == observable(crowded.machine)
-        evicted.append(crowded.machine.statistics().evicted)
+        evicted.append(crowded.machine.store.statistics().evicted)
 
     assert evicted == [1_000, 2_000, 3_000, 3_001]
-    assert crowded.machine.statistics().bytes <= FULL_BYTES
-    assert crowded.machine.line("large") is not None
+    assert crowded.machine.store.statistics().bytes <= FULL_BYTES
+    assert crowded.machine.store.line("large") is not None
 
 
 # Snapshots

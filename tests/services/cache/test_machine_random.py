@@ -252,18 +252,18 @@ def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str
         assert line.touched >= line.version
         for node in NODES:
             count_by_state[node][line.directory.state_of(node)] += 1
-    assert {node: machine.count_by_state(node) for node in NODES} == count_by_state
+    assert {node: machine.store.count_by_state(node) for node in NODES} == count_by_state
     carried = {(tag, line.version) for line in lines_of(machine) for tag in line.tags}
     tags = {tag for tag, version in carried if invalidated.get(tag, 0) < version}
-    assert machine.statistics().bytes == 640 * len(tags) + sum(line.counted_bytes for line in lines_of(machine))
-    assert machine.statistics().lines <= LINES_MAX
+    assert machine.store.statistics().bytes == 640 * len(tags) + sum(line.counted_bytes for line in lines_of(machine))
+    assert machine.store.statistics().lines <= LINES_MAX
 
 
 def _has_gone_by(machine: CacheMachine, time_ms: int) -> bool:
     """Returns True if a line that is expired or invalidated at `time_ms` has not been swept yet."""
     deadlines = [line.expires_at for line in lines_of(machine)]
     is_expired = any(expires_at is not None and expires_at <= time_ms for expires_at in deadlines)
-    return is_expired or bool(machine._tags.to_sweep)
+    return is_expired or bool(machine.store.tags.to_sweep)
 
 
 @pytest.mark.parametrize("swept", [0, 2, 1000])
@@ -308,13 +308,13 @@ def walk(chance: Random, met: set[str]) -> None:
             return
         answer.pop("detail", None)
         assert answer == expected
-        seen = {key: log.machine.line(key) for key in KEYS if log.machine.line(key)}
+        seen = {key: log.machine.store.line(key) for key in KEYS if log.machine.store.line(key)}
         assert {k: (r.value, r.version, r.expires_at, r.tags, r.holders) for k, r in twin.lines.items()} == {
             k: (r.value, r.version, r.expires_at, r.tags, dict(r.directory.holders)) for k, r in seen.items()
         }
-        pinned = set(seen) & set(log.machine._pinned)
+        pinned = set(seen) & set(log.machine.store.pinned)
         assert {key for key, row in twin.lines.items() if row.is_pinned} == pinned
-        assert {key: log.machine.lease_token(key) for key in KEYS if log.machine.lease_token(key)} == {
+        assert {key: log.machine.store.lease_token(key) for key in KEYS if log.machine.store.lease_token(key)} == {
             key: lease[0] for key, lease in twin.leases.items()
         }
         ended = {key for key, lease in leases.items() if lease[1] > log.time_ms and key not in twin.leases}

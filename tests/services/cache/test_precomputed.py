@@ -19,19 +19,19 @@ def is_used(command, *, earlier=None, after_ms=0, has_lost_predecessor=False):
     for log in logs:
         log.apply(push("a", None, b"1", ttl_ms=100))
         log.apply(push("b", None, b"2"))
-    base, splices = leader.machine.line("a").value, push().edits[0][3]
+    base, splices = leader.machine.store.line("a").value, push().edits[0][3]
     base = base.splice(0, 1, [b""], [b"3"]) if has_lost_predecessor else base
     result = base.splice(*splices[0])
     for log in logs if earlier else ():
         log.apply(earlier)
-    leader.machine.precomputed[leader.index + 1] = {"a": Precomputed(base, splices, result)}
+    leader.machine.store.precomputed[leader.index + 1] = {"a": Precomputed(base, splices, result)}
 
     answers = [log.apply(decode(encode_command(command)), after_ms) for log in logs]
 
     assert answers[0] == answers[1]
     assert repr(leader.context) == repr(follower.context)
     assert observable(leader.machine) == observable(follower.machine)
-    return leader.machine.line("a").value is result
+    return leader.machine.store.line("a").value is result
 
 
 def test_the_expected_edit_uses_the_result_and_counts_the_same_work():

@@ -98,7 +98,7 @@ def test_sweep_continues_with_every_entry_until_it_is_done(monkeypatch):
         swept.append(len(log.transitions))
 
     assert swept == [2, 2, 2, 1]
-    assert log.machine.statistics().lines == log.machine.statistics().tags == 0
+    assert log.machine.store.statistics().lines == log.machine.store.statistics().tags == 0
 
 
 class CountedList(list):
@@ -123,11 +123,11 @@ def test_a_line_is_found_among_many_dead_generations_of_its_tag(monkeypatch):
     for number in range(300):
         log.apply(put(f"k{number}", "t"))
         log.apply(Invalidate("t"))
-    generations = log.machine._tags._dead_of["t"] = CountedList(log.machine._tags._dead_of["t"])
+    generations = log.machine.store.tags._dead_of["t"] = CountedList(log.machine.store.tags._dead_of["t"])
 
     log.apply(put("k150", "t"))
     log.apply(Delete("k200"))
 
-    assert log.machine.line("k150").value == b"1"
-    assert log.machine.line("k151") is None
+    assert log.machine.store.line("k150").value == b"1"
+    assert log.machine.store.line("k151") is None
     assert generations.looked_at < 100

@@ -44,27 +44,28 @@ def coordinator(cluster: Cluster, node: str = "node1") -> FillCoordinator:
 
 def lines_of(machine: CacheMachine) -> list[Line]:
     """Returns all stored lines, including expired and invalidated lines that are not swept yet."""
-    return [*machine._lines.unpinned(), *machine._pinned.values()]
+    return [*machine.store.lines.unpinned(), *machine.store.pinned.values()]
 
 
 def observable(machine: CacheMachine) -> dict[str, Any]:
     """Returns all replicated or observable state, including orderings and deadlines."""
-    deadlines, leases, tags = machine._deadlines, machine._fill_leases, machine._tags
+    store = machine.store
+    deadlines, leases, tags = store.deadlines, store.fill_leases, store.tags
     return {
         "snapshot": list(machine.snapshot()),
-        "recency": [list(order) for order in machine._lines._orders],
-        "scan order": sorted(machine.by_checksum.starting_at(0)),
-        "pinned": (list(machine._pinned), deepcopy(machine._lines.usage)),
+        "recency": [list(order) for order in store.lines._orders],
+        "scan order": sorted(store.by_checksum.starting_at(0)),
+        "pinned": (list(store.pinned), deepcopy(store.lines.usage)),
         "buckets": {time: list(keys) for time, keys in deadlines._buckets.items() if keys},
-        "late locks": list(machine._late_locks),
+        "late locks": list(store.late_locks),
         "lease order": list(leases.due),
         "leases": (list(leases.by_key.values()), dict(leases._invalidated), leases._forgotten_index),
         "tags": {tag: list(tags.keys_of(tag)) for part in tags.live.parts for tag in part},
         "dead tags": [(each.tag, each.index, list(each.keys)) for each in tags.to_sweep.values()],
         "due": machine.next_due_ms(),
-        "statistics": machine.statistics(),
-        "census": {node: {s: n for s, n in machine.count_by_state(node).items() if s in STATES} for node in NODES},
-        "time": machine._time_ms,
+        "statistics": store.statistics(),
+        "census": {node: {s: n for s, n in store.count_by_state(node).items() if s in STATES} for node in NODES},
+        "time": store.time_ms,
     }
 
 

@@ -49,6 +49,7 @@ LIMITS = {
 #: The subclasses for version 0, and the attributes that they add. Everything else that they define is an override.
 ADDED = {
     cache.Version0CacheMachine: {"hand_over"},
+    cache.Version0Store: set(),
     cache._Version0Lines: set(),
     idempotency.Version0Table: {"hand_over"},
     lock.Version0LockMachine: {"hand_over", "_already_waits"},
@@ -131,7 +132,7 @@ def converted_objects(group: str, machine: Any) -> Iterator[tuple[Conversion, An
     if group == "lock":
         yield from ((lock.MACHINE, inner), (lock.TABLES, inner._tables))
     elif group == "cache":
-        yield from ((cache.MACHINE, inner), (cache.LINES, inner._lines))
+        yield from ((cache.MACHINE, inner), (cache.STORE, inner.store), (cache.LINES, inner.store.lines))
     else:
         yield from ((queue.MACHINE, inner), (queue.STORE, inner.store))
         yield from ((queue.QUEUE, each) for each in inner.store.queues.values())

@@ -36,7 +36,7 @@ def test_large_commit_is_seen_completely_or_not_at_all(tmp_path, monkeypatch, is
         log.apply(DecideLarge(1))
 
     expected = {b"b": (b"2", None), b"c": (b"2", None)} if is_decided else {b"a": (b"1", None), b"b": (b"1", None)}
-    assert log.machine.large is not None
+    assert log.machine.store.large is not None
     assert keys_in_backup(log, tmp_path) == expected
 
 

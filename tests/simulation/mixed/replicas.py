@@ -11,6 +11,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.databases import key_in
+from mufakat_server.services.cache.replicated import line_changes
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC, LineStore
@@ -44,7 +45,7 @@ class Replicas:
 
     @contextmanager
     def observed(self) -> Iterator[None]:
-        drop = LineStore._drop
+        drop = line_changes.drop
 
         def observed_drop(store: LineStore, context: ApplyContext, line: Line, cause: str) -> None:
             self._on_drop(store, context, line, cause)
@@ -59,7 +60,7 @@ class Replicas:
             return compared_apply
 
         methods = {name: compared(getattr(ReplicatedMachine, name)) for name in ("apply", "advance")}
-        with patch.object(LineStore, "_drop", observed_drop), patch.multiple(ReplicatedMachine, **methods):
+        with patch.object(line_changes, "drop", observed_drop), patch.multiple(ReplicatedMachine, **methods):
             yield
 
     def _on_applied(self, machine: ReplicatedMachine, context: ApplyContext) -> None:
@@ -70,7 +71,7 @@ class Replicas:
         changes = [(each.key, each.cause, each.version_before) for transitions in lists for each in transitions]
         node = self._world.loop.process.name
         if context.index not in self._changes:
-            self.policy = machine.inner.policy.name
+            self.policy = machine.inner.store.policy.name
         first, expected = self._changes.setdefault(context.index, (node, changes))
         if changes != expected:
             self._run.fail(f"replicas differ at entry {context.index}: {first} made {expected}, and {node} {changes}")

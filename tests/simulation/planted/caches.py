@@ -6,8 +6,7 @@ _COHERENCE = "services.cache.local.coherence:Coherence"
 _INVALIDATIONS = "services.cache.local.invalidations:Invalidations"
 _FILLING = "services.cache.local.filling:FillCoordinator"
 _CHANGES = "services.cache.local.change_feed:Changes"
-_MACHINE = "services.cache.replicated.machine:CacheMachine"
-_STORE = "services.cache.replicated.store:LineStore"
+_REPLICATED = "services.cache.replicated"
 
 _IS_INVALIDATING = "if transition.cause in INVALIDATING:"
 _IS_MORE = "if transition.cause in INVALIDATING - "
@@ -117,7 +116,7 @@ BUGS = (
     ),
     Bug(
         "old_version_can_be_swapped",
-        f"{_MACHINE}._put",
+        f"{_REPLICATED}.writes:put",
         "command.if_version != version_of(line)",
         "command.if_version != version_of(line) and not 0 < command.if_version < version_of(line)",
         group="cache",
@@ -125,7 +124,7 @@ BUGS = (
     ),
     Bug(
         "commit_compares_nothing",
-        f"{_MACHINE}._conflict",
+        f"{_REPLICATED}.conditional_writes:_conflict",
         "if version != (0 if line is None else line.version):",
         "if False:",
         group="cache",
@@ -157,8 +156,8 @@ BUGS = (
     ),
     Bug(
         "write_leaves_the_lease",
-        f"{_STORE}._write",
-        "if key in self._fill_leases.by_key:",
+        f"{_REPLICATED}.line_changes:write",
+        "if key in store.fill_leases.by_key:",
         "if False:",
         group="cache",
         symptom="a value that was computed before a write replaces what was written",

@@ -46,7 +46,7 @@ BUGS = (
     _bug(
         "flush_leaves_fill_leases",
         _REDIS + "commands.keyspace:flush",
-        "coherence.machine.filling_keys()",
+        "coherence.store.filling_keys()",
         "[]",
         symptom="a value that was computed before FLUSHDB is cached after it",
     ),
@@ -59,16 +59,16 @@ BUGS = (
     ),
     _bug(
         "collection_without_an_expiry_counts_as_expiring",
-        "services.cache.replicated.conditional_writes:ConditionalWriteStore._resolve",
+        "services.cache.replicated.conditional_writes:resolve",
         "PINNED if expires_at is None",
         "PINNED_EXPIRING if expires_at is None",
         symptom="volatile-lru evicts a list of jobs",
     ),
     _bug(
         "snapshot_loses_the_eviction_policy",
-        "services.cache.replicated.snapshots:SnapshotStore._without_head",
+        "services.cache.replicated.snapshots:_without_head",
         "POLICIES[name], True",
-        "self.policy, True",
+        "store.policy, True",
         symptom="a node that restores a snapshot evicts other keys than its peers",
     ),
 )

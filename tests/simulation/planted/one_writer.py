@@ -6,7 +6,7 @@ from tests.simulation.plan import TRANSACTIONS
 from tests.simulation.planted import Bug
 
 _FORWARDER = "services.protocols.redis.writes.forwarder:Forwarder."
-_LARGE = "services.cache.replicated.large_commits:LargeCommitStore."
+_LARGE = "services.cache.replicated.large_commits:"
 _bug = partial(Bug, group=TRANSACTIONS)
 
 BUGS = (
@@ -55,21 +55,21 @@ BUGS = (
     _bug(
         "hit_on_an_unsettled_key",
         "services.cache.local.coherence:Coherence.hit",
-        "key in machine.unsettled or ",
+        "key in store.unsettled or ",
         "",
         symptom="a client reads one key of a large commit, and then the old value of another key",
     ),
     _bug(
         "decision_does_not_wait_for_holders",
-        _LARGE + "_decide_large",
-        "self._await_holders(context)",
+        _LARGE + "decide_large",
+        "await_holders(store, context)",
         "pass",
         symptom="a client reads one key of a large commit, and a late node then serves the old value of another key",
     ),
     _bug(
         "snapshot_lacks_the_large_commit",
-        "services.cache.replicated.snapshots:SnapshotStore.snapshot",
-        "self.large.rows()",
+        "services.cache.replicated.snapshots:snapshot",
+        "store.large.rows()",
         "()",
         symptom="a node that restores a snapshot has only a part of a large commit",
     ),

@@ -13,7 +13,7 @@ BUGS = (
         "    from mufakat_server.services.cache.local.invalidations import pending_of\n"
         "    if list(rows.values()) == [None]:\n"
         "        await call.linearizable()\n"
-        "        node, line = call.node(), coherence.machine.line(*rows)\n"
+        "        node, line = call.node(), coherence.store.line(*rows)\n"
         "        if line and line.version > node.released.index and await pending_of(node, rows) == [[]]:\n"
         "            return {line.key: line}\n" + _FILL,
         group=TRANSACTIONS,

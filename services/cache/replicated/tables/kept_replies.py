@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
-#: Event topic: `(node, Replied, the keys that the entry has changed)`.
+#: Event topic: a `RepliedEvent`.
 REPLIED_TOPIC = "cache.replied"
 #: Maximum size of the replies that are kept for one node. Beyond that, the oldest are forgotten.
 REPLIES_BYTES_MAX = 64 << 20
@@ -25,6 +25,10 @@ class Replied(Struct, frozen=True):
     time_ms: int
     #: The state machine does not decode these bytes.
     pieces: Sequence[bytes]
+
+
+#: `(node, its replies, the keys that the entry has changed)`.
+RepliedEvent = tuple[str, Replied, Sequence[str]]
 
 
 class _Mailbox(Struct):

@@ -9,27 +9,35 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Any
 
+from ..results import ConditionalWriteResult
+
 #: Maximum number of senders. Each node process creates about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
 #: The result for a late duplicate of an older write. Nobody reads it, because the sender has already moved on.
-_LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
+_LATE: ConditionalWriteResult = {
+    "ok": False,
+    "reason": "overloaded",
+    "detail": "This commit was replaced by a later one.",
+}
+#: The row of a new sender. Its numbers start at 1, so no write of a node gets this result.
+_UNKNOWN: tuple[int, ConditionalWriteResult] = 0, {}  # type: ignore[typeddict-item]  # only a placeholder
 
 
 class SenderResults:
     def __init__(self) -> None:
         #: Sender -> (number, result), oldest write first.
-        self._rows: OrderedDict[str, tuple[int, dict[str, Any]]] = OrderedDict()
+        self._rows: OrderedDict[str, tuple[int, ConditionalWriteResult]] = OrderedDict()
 
-    def find(self, sender: str, number: int) -> dict[str, Any] | None:
+    def find(self, sender: str, number: int) -> ConditionalWriteResult | None:
         """Returns the result of a write that was already applied. Returns None for a new write."""
-        last, answer = self._rows.get(sender, (0, {}))
+        last, result = self._rows.get(sender, _UNKNOWN)
         if number > last:
             return None
-        return answer if number == last else _LATE
+        return result if number == last else _LATE
 
-    def keep(self, sender: str, number: int, answer: dict[str, Any]) -> None:
-        self._rows[sender] = number, answer
+    def keep(self, sender: str, number: int, result: ConditionalWriteResult) -> None:
+        self._rows[sender] = number, result
         self._rows.move_to_end(sender)
         if len(self._rows) > SENDERS_MAX:
             self._rows.popitem(last=False)
@@ -38,5 +46,5 @@ class SenderResults:
         return (["commit", sender, *row] for sender, row in tuple(self._rows.items()))
 
     def restore_row(self, row: list[Any]) -> None:
-        _, sender, number, answer = row
-        self._rows[sender] = number, answer
+        _, sender, number, result = row
+        self._rows[sender] = number, result

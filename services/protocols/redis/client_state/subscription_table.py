@@ -17,7 +17,7 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import SUBSCRIPTIONS_TOPIC, Subscriptions
 
@@ -32,7 +32,7 @@ ROWS_PER_ENTRY_MAX, ENTRY_BYTES = 500, 256 << 10
 class SubscriptionTable:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         #: Set once the latest local subscription has its log position (`services.protocols.redis.pubsub.channels`).
         #: New rows wait for this event. Otherwise `PUBLISH` could count a subscriber that does not get the message.
         self.positioned = asyncio.Event()
@@ -50,8 +50,7 @@ class SubscriptionTable:
 
     @property
     def replicated(self) -> Subscriptions:
-        table: Subscriptions = self._node.machine.inner.subscriptions
-        return table
+        return self._node.machine.inner.store.subscriptions
 
     def rows(self, kind: int) -> Iterator[tuple[str, dict[bytes, int]]]:
         """Yields (node id, {name: number}) for the rows of this kind, for this node and each connected peer."""

@@ -11,7 +11,7 @@ node invalidates the oldest keys and then forgets them. Such extra invalidations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
@@ -22,6 +22,9 @@ from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
 from ..resp.replies import Push, RedisError
+
+if TYPE_CHECKING:
+    from mufakat_server.services.cache.replicated.machine import CacheMachine
 
 #: Maximum memory of a node's tracking table. Each (key, client) pair counts as the key's size plus the overhead.
 TRACKED_BYTES_MAX = 64 << 20
@@ -109,7 +112,7 @@ class TrackedClient:
 
 
 class Tracking:
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica["CacheMachine"]) -> None:
         self._node = node
         self._clients: set[TrackedClient] = set()
         self._broadcasts: set[TrackedClient] = set()
@@ -154,9 +157,9 @@ class Tracking:
         if len(versions) > NOTED_KEYS_MAX:
             client.on_lost()
             return
-        machine = self._node.machine.inner
+        store = self._node.machine.inner.store
         for key, version in versions.items():
-            line = machine.line(key)
+            line = store.line(key)
             if version != (0 if line is None else line.version):
                 # The key changed after it was read, so invalidate it at once.
                 client.on_changed(key, 0)
@@ -164,8 +167,9 @@ class Tracking:
                 client.keys.add(key)
                 self._readers.setdefault(key, set()).add(client)
                 self._bytes += _note_bytes(key)
-                if line is not None and line.expires_at is not None and key not in self._expiry_timers:
-                    left_s = (machine.deadline_of(line) - self._node.cluster_time_ms()) / 1000
+                deadline_ms = None if line is None or line.expires_at is None else store.deadline_of(line)
+                if deadline_ms is not None and key not in self._expiry_timers:
+                    left_s = (deadline_ms - self._node.cluster_time_ms()) / 1000
                     self._expiry_timers[key] = asyncio.get_running_loop().call_later(left_s, self._invalidate, key, 0)
         while self._bytes > TRACKED_BYTES_MAX:
             self._invalidate(next(iter(self._readers)), 0)

@@ -10,7 +10,7 @@ older client, that client goes first. This node waits for at most `PATIENCE_SECO
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.driver import RESTORED_TOPIC
@@ -25,6 +25,9 @@ from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, SUBSCRIPTIONS_TOPIC
 
 from .subscription_table import SubscriptionTable
+
+if TYPE_CHECKING:
+    from mufakat_server.services.cache.replicated.machine import CacheMachine
 
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
@@ -101,7 +104,7 @@ class _Queue:
 
 
 class Waiters:
-    def __init__(self, node: Replica, subscription_table: SubscriptionTable) -> None:
+    def __init__(self, node: Replica["CacheMachine"], subscription_table: SubscriptionTable) -> None:
         self._node = node
         self._subscription_table = subscription_table
         #: Key -> `(kind, group)` -> queue.
@@ -192,9 +195,9 @@ class Waiters:
     def _supply(self, demand: Demand, *, is_new: bool = False) -> float:
         """Returns how many clients the key can serve. Returns infinity if the command would fail for them all. A key
         of another type fails a new client. For a blocked client, it is like a missing key."""
-        line = self._node.machine.inner.line(demand.name)
-        is_live = line is not None and self._node.machine.inner.is_live(line, self._node.cluster_time_ms())
-        value = line.value if is_live else None
+        store = self._node.machine.inner.store
+        line = store.line(demand.name)
+        value = line.value if line is not None and store.is_live(line, self._node.cluster_time_ms()) else None
         if value is not None and (isinstance(value, bytes) or value.kind != demand.kind):
             if is_new:
                 return inf

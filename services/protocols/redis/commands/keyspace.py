@@ -228,7 +228,7 @@ def randomkey_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @connection("randomkey", 1)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
-    store, database = session.call.context.parts[Coherence].machine, session.database
+    store, database = session.call.context.parts[Coherence].store, session.database
     random, allowed = session.call.context.environment.random, session.call.key_prefixes
     # If there are many keys, start at a random position. If no key follows it, start at the first key.
     start = chr(random.randrange(0x20, 0x7F)) if count_keys(store, database, allowed) > KEYS_MAX else ""
@@ -270,13 +270,13 @@ async def flush(session: Session, arguments: Arguments) -> Any:
     await session.call.linearizable()
     await wait_settled(session.call)
     # The fill leases go first. Otherwise a fill could store its value in a page that is already done.
-    filling = coherence.machine.filling_keys()
+    filling = coherence.store.filling_keys()
     for first in range(0, len(filling), KEYS_MAX):
         await _remove(session, databases, filling[first : first + KEYS_MAX])
         await asyncio.sleep(0)
     for database in databases:
         ranges, after = ranges_of(database, session.call.key_prefixes), ""
-        while page := _page(coherence.machine, ranges, after):
+        while page := _page(coherence.store, ranges, after):
             await _remove(session, databases, page)
             if len(page) < KEYS_MAX:
                 break

@@ -3,7 +3,7 @@
 from collections import Counter
 
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 
 from .command_metrics import CommandCounts, Totals
 
@@ -27,7 +27,7 @@ class Statistics:
 
     def peak_bytes(self) -> int:
         """Returns the highest memory usage of the cache that any call has seen since the last reset."""
-        self._peak_bytes = max(self._peak_bytes, self._context.nodes[GROUP].machine.inner.statistics().bytes)
+        self._peak_bytes = max(self._peak_bytes, replica_of(self._context).machine.inner.store.statistics().bytes)
         return self._peak_bytes
 
     def measure(self) -> None:
@@ -47,7 +47,7 @@ class Statistics:
 
     def _since_start(self) -> Totals:
         metrics, totals = self._context.metrics, self._counts.totals()
-        stored = self._context.nodes[GROUP].machine.inner.statistics()
+        stored = replica_of(self._context).machine.inner.store.statistics()
         totals["total_connections_received", ""] = self.accepted_connections
         totals["rejected_connections", ""] = self.rejected_connections
         totals["keyspace_hits", ""] = int(metrics.cache_hit_total.labels().value)

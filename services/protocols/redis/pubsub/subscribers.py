@@ -6,19 +6,23 @@ ignored.
 """
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SUBSCRIPTIONS_TOPIC
 
 from ..resp.glob_patterns import PatternIndex
 
+if TYPE_CHECKING:
+    from mufakat_server.services.cache.replicated.machine import CacheMachine
+
 
 class Subscribers:
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica["CacheMachine"]) -> None:
         self._node = node
         #: The patterns of all nodes.
         self._patterns = PatternIndex()
@@ -28,7 +32,7 @@ class Subscribers:
 
     def tables(self, kind: int) -> list[dict[bytes, int]]:
         """Returns {name: number of subscribers} for each connected node that has subscriptions of this kind."""
-        tables = self._node.machine.inner.subscriptions.tables
+        tables = self._node.machine.inner.store.subscriptions.tables
         nodes = (self._node.id, *self._node.connected_peers()) if tables else ()
         return [tables[node, kind] for node in nodes if (node, kind) in tables]
 
@@ -42,7 +46,8 @@ class Subscribers:
         return count
 
     def _pattern_tables(self) -> list[dict[bytes, int]]:
-        return [rows for (_, kind), rows in self._node.machine.inner.subscriptions.tables.items() if kind == PATTERN]
+        tables = self._node.machine.inner.store.subscriptions.tables
+        return [rows for (_, kind), rows in tables.items() if kind == PATTERN]
 
     def _on_applied(self, command: SetSubscriptions) -> None:
         tables = self._pattern_tables()
@@ -61,5 +66,5 @@ class Subscribers:
 
 def subscribers_of(context: NodeContext) -> Subscribers:
     if Subscribers not in context.parts:
-        context.parts[Subscribers] = Subscribers(context.nodes[GROUP])
+        context.parts[Subscribers] = Subscribers(replica_of(context))
     return context.parts[Subscribers]

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.settings.tokens import Token
@@ -23,6 +23,9 @@ from mufakat_server.services.cache import GROUP
 from ..resp.errors import from_api, text_of
 from ..resp.redaction import without_tokens
 
+if TYPE_CHECKING:
+    from mufakat_server.services.cache.replicated.machine import CacheMachine
+
 #: The audit log records this many words of a command. A valid administrative command has no more.
 AUDITED_WORDS_MAX = 16
 #: While the node has too many pending requests, a command tries again at this interval.
@@ -31,7 +34,7 @@ OVERLOADED_POLL_S = 0.02
 Result = TypeVar("Result")
 
 
-class RedisCall(Call):
+class RedisCall(Call["CacheMachine"]):
     """The `Call` that all commands of a connection share. Its access token changes when the client authenticates."""
 
     __slots__ = ("_asked_from", "is_gone", "is_limited", "key_prefixes")
@@ -97,7 +100,7 @@ class RedisCall(Call):
     def replicate_without_key(self, command: Command[ResultT]) -> Coroutine[Any, Any, ResultT]:
         return self._once_admitted(partial(super().replicate_without_key, command))
 
-    async def linearizable(self) -> Any:
+    async def linearizable(self) -> "CacheMachine":
         return await self._once_admitted(super().linearizable)
 
     async def _once_admitted(self, attempt: Callable[[], Awaitable[Result]]) -> Result:

@@ -244,8 +244,7 @@ class StagedChanges(Savepoints):
         if self._is_partial:
             raise RowNotRead
         self.reads_replica = True
-        store: LineStore = self.context.parts[Coherence].machine
-        return store
+        return self.context.parts[Coherence].store
 
     def list_keys(self, database: int, pattern: bytes = b"*") -> LineStore:
         """Works like `replica`, for a command that depends on which keys match the pattern."""
@@ -334,7 +333,7 @@ class StagedChanges(Savepoints):
             raise RowNotRead
         if row is None or row.expires_at is None:
             return None
-        deadline = self.context.parts[Coherence].machine.deadline_of(row)
+        deadline = self.context.parts[Coherence].store.deadline_of(row)
         assert deadline is not None, "the line expires"
         return StoredTtl(max(1, deadline - now_ms), row)
 

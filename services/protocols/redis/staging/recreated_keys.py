@@ -14,7 +14,7 @@ from .pacing import paced
 
 def end_dependent_fills(staged: StagedChanges) -> None:
     """Call this after a command, if `staged.recreated` has keys."""
-    store = staged.context.parts[Coherence].machine
+    store = staged.context.parts[Coherence].store
     names, staged.recreated = staged.recreated, {}
     if not store.announced_tags:
         return

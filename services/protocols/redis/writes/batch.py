@@ -9,7 +9,7 @@ from msgspec import Struct
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 
 from ..notifications.command_events import announce_command
 from ..resp.errors import from_api
@@ -183,7 +183,7 @@ class Batch:
 
     def _run_transaction(self, request: CommandRequest) -> list[bytes | int]:
         """A failed command changes nothing, and the others still run."""
-        staged, store = self.staged, self.staged.context.nodes[GROUP].machine.inner
+        staged, store = self.staged, replica_of(self.staged.context).machine.inner.store
         lock_commands = self._lock_commands = []
         for name, version in (request.watched or {}).items():
             if staged.version(name) != version:

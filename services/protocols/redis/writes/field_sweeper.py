@@ -7,8 +7,8 @@ has the index of the deadlines, so a new leader simply continues.
 from itertools import islice
 
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.databases import key_in
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.request_limits import limits_of
 
 from .batch import EXPIRE_FIELDS
@@ -22,19 +22,19 @@ HASHES_MAX = 100
 class FieldSweeper:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         self._is_sweeping = False
         self._node.pulse.listeners.append(self._on_pulse)
 
     def _on_pulse(self) -> None:
-        if self._node.machine.inner.field_deadlines.keys and not self._is_sweeping and self._next_request():
+        if self._node.machine.inner.store.field_deadlines.keys and not self._is_sweeping and self._next_request():
             self._is_sweeping = True
             self._context.background.start("remove due hash fields", self._sweep())
 
     def _next_request(self) -> CommandRequest | None:
         if not self._node.leads:
             return None
-        due = map(key_in, self._node.machine.inner.field_deadlines.due(self._context.environment.wall_ms()))
+        due = map(key_in, self._node.machine.inner.store.field_deadlines.due(self._context.environment.wall_ms()))
         # The limit may have been lowered. No command can use a longer key then, and it must not hold up the others.
         key_bytes = limits_of(self._context).key_bytes
         commands = ([EXPIRE_FIELDS, b"%d" % database, key] for database, key in due if len(key) <= key_bytes)

@@ -28,7 +28,8 @@ from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED_TOPIC, Replied
+from mufakat_server.services.cache.replica import replica_of
+from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 
 from ..resp.replies import NO_ARRAY
 from .link import FRAME, RECEIPT, Uplink, unpack_receipt
@@ -51,7 +52,7 @@ class _Applied(Struct):
 class Forwarder:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        node = self._node = context.nodes[GROUP]
+        node = self._node = replica_of(context)
         self._receiver = context.parts[Receiver]
         self._optimistic = OptimisticWriter(context, self._queue)
         self._stalls = StallReports(context)
@@ -144,9 +145,10 @@ class Forwarder:
         if self._seen_index < log.snapshot.index or log.term_at(self._seen_index) != term:
             return
         # The new leader completes a large commit that is decided. Its reply is still to come.
-        large = self._node.machine.inner.large
-        is_decided = large is not None and large.progress.is_decided and large.progress.node == self._node.id
-        decided = {reply.number for reply in self._own(large.replies)} if is_decided else set()
+        large = self._node.machine.inner.store.large
+        decided = set()
+        if large is not None and large.progress.is_decided and large.progress.node == self._node.id:
+            decided = {reply.number for reply in self._own(large.replies)}
         for number in reversed([number for number in self._sent if number not in decided]):
             pending = self._sent.pop(number)
             if self._node.closed is not None:
@@ -192,7 +194,7 @@ class Forwarder:
         boot, replies = unpack_replies(pieces[0])
         return replies if boot == self._context.boot else []
 
-    def _on_replied(self, event: tuple[str, Replied, Sequence[str]]) -> None:
+    def _on_replied(self, event: RepliedEvent) -> None:
         node, replied, keys = event
         if node == self._node.id and self._sent:
             sent = self._sent
@@ -201,7 +203,7 @@ class Forwarder:
                 self._applied.append(_Applied(replied, answers, keys))
 
     def _on_restored(self, _: object) -> None:
-        kept, removed_index = self._node.machine.inner.replies.of(self._node.id)
+        kept, removed_index = self._node.machine.inner.store.replies.of(self._node.id)
         for replied in kept:
             self._on_replied((self._node.id, replied, ()))
         if removed_index > self._seen_index:

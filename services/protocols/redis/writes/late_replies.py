@@ -8,7 +8,7 @@ raise an exception, and discard the other results of the pipeline or transaction
 """
 
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.requests.deadlines import ENDLESS
@@ -17,6 +17,9 @@ from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
 from ..resp.replies import OK, Encoded, RedisError, encode
 from .messages import Expiring
+
+if TYPE_CHECKING:
+    from mufakat_server.services.cache.replicated.machine import CacheMachine
 
 #: A reply is late if it takes at least this long. Shorter delays are normal, even if they exceed the time to live.
 LATE_MS = 250
@@ -34,11 +37,13 @@ async def catch_up(node: Replica) -> bool:
     return True
 
 
-def is_lost(node: Replica, replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool) -> bool:
+def is_lost(
+    node: Replica["CacheMachine"], replied: Replied, each: Expiring, outcome: Any, waited_ms: int, is_current: bool
+) -> bool:
     """Returns True if `outcome` must not report success. `waited_ms` is the local time since it was sent."""
     if each.ttl_ms > (node.cluster_time_ms() - replied.time_ms if is_current else waited_ms):
         return False
-    line = node.machine.inner.line(each.name)
+    line = node.machine.inner.store.line(each.name)
     is_replaced = not is_current or (line is not None and line.version > replied.index)
     # A leader of log version 9 also marks whole transactions and scripts that carry data.
     is_lock = each.is_lock and (each.is_plain is not None or outcome is OK)

@@ -16,7 +16,7 @@ A key that the same script or transaction has incremented is a counter, and no l
 from collections.abc import Collection, Container, Iterator
 from typing import NamedTuple
 
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY
 from mufakat_server.services.cache.replicated.eviction_policies import LOCK
 
@@ -92,6 +92,6 @@ def _takes_nothing(staged: StagedChanges, script: LockCommand) -> bool:
 
 
 def _is_known_lock(staged: StagedChanges, name: str) -> bool:
-    change, line = staged.changes[name], staged.context.nodes[GROUP].machine.inner.line_at(name)
+    change, line = staged.changes[name], replica_of(staged.context).machine.inner.store.line_at(name)
     is_claim = change.is_claim and change.ttl_ms not in (None, KEEP_EXPIRY)
     return change.is_pinned or is_claim or (line is not None and line.category == LOCK)

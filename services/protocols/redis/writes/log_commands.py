@@ -15,7 +15,9 @@ from mufakat_server.services.cache.replicated.commands import (
     Edit,
     StagePart,
 )
-from mufakat_server.services.cache.replicated.large_commits import LargeCommitStore
+from mufakat_server.services.cache.replicated.large_commits import add_expected_growth, expected_refusal
+from mufakat_server.services.cache.replicated.results import WriteResult
+from mufakat_server.services.cache.replicated.store import LineStore
 
 from ..resp.expiry_options import StoredTtl
 from ..staging.changes import StagedChanges
@@ -74,7 +76,7 @@ def _fields_of(
     return changes, drafts, copied_expiries, claimed
 
 
-def refusal_of(staged: StagedChanges, store: LargeCommitStore) -> dict[str, Any] | None:
+def refusal_of(staged: StagedChanges, store: LineStore) -> WriteResult | None:
     """Returns the result with which a full cache would reject a long run's changes, or None. The run may pause.
 
     Staged parts count against no limit, and a snapshot has a full copy of each collection in them. So the leader
@@ -87,8 +89,8 @@ def refusal_of(staged: StagedChanges, store: LargeCommitStore) -> dict[str, Any]
         part = StagePart(
             changes=(*changes,), wall_ms=staged.wall_ms, copied_expiries=(*copied_expiries,), claimed=(*claimed,)
         )
-        store.add_expected_growth(growth, part, {name: draft.value for name, draft in drafts}, context)
-    return store.expected_refusal(growth, staged.purpose) if any(growth.written.lines) else None
+        add_expected_growth(store, growth, part, {name: draft.value for name, draft in drafts}, context)
+    return expected_refusal(store, growth, staged.purpose) if any(growth.written.lines) else None
 
 
 def parts_of(batch: Batch, boot: str) -> Iterator[StagePart]:

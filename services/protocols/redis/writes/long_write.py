@@ -8,15 +8,15 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from enum import Enum, auto
-from typing import Any
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import BeginLarge, DecideLarge, StagePart
 from mufakat_server.services.cache.replicated.large_commits import DISCARDED
+from mufakat_server.services.cache.replicated.results import WriteResult
 from mufakat_server.services.cache.replicated.uploads import in_pieces
 
 from ..resp.glob_patterns import check_pattern
@@ -47,7 +47,7 @@ class LongWrite:
 
     def __init__(self, context: NodeContext, reservations: Reservations, origin: Origin, job: Job) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         self._term = self._node.core.state.term
         self._reservations = reservations
         self.origin, self.job = origin, job
@@ -55,7 +55,7 @@ class LongWrite:
         #: The log index of the latest entry of this write. Earlier ones are applied.
         self.last_index = 0
         #: The result of the entry that has failed, or that would fail.
-        self.failure: dict[str, Any] | None = None
+        self.failure: WriteResult | None = None
         self._run = LongRun(self._slice)
         #: True if the last slice has stalled this node.
         self._is_in_doubt = False
@@ -89,7 +89,7 @@ class LongWrite:
         if self._is_in_doubt and self.phase is Phase.RUNNING and self.last_index <= node.applier.applied_index:
             self._is_in_doubt = False
             await catch_up(node)
-            if not node.leads or node.core.state.term != self._term or node.machine.inner.large is None:
+            if not node.leads or node.core.state.term != self._term or node.machine.inner.store.large is None:
                 self.failure = DISCARDED
                 self._run.abandon()
                 node.wake()
@@ -116,7 +116,7 @@ class LongWrite:
         if staged.invalidations is not None:
             staged.invalidations.remove_covered(staged.spend)
         self.phase, parts = Phase.STAGING, 0
-        if (refusal := refusal_of(staged, self._node.machine.inner)) is not None:
+        if (refusal := refusal_of(staged, self._node.machine.inner.store)) is not None:
             self.failure = refusal
             self._node.wake()
             return

@@ -7,7 +7,6 @@ and the batch runs again. Nodes of older releases work in the same way.
 import asyncio
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -16,9 +15,10 @@ from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import DRAINING, ConditionalWrite, SetSubscriptions
-from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC
+from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC, FailedEvent
+from mufakat_server.services.cache.replicated.results import ConditionalWriteResult
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 from mufakat_server.services.cache.writing import write
 
@@ -48,7 +48,7 @@ class OptimisticWriter:
 
     def __init__(self, context: NodeContext, requeue: Callable[[Pending], None]) -> None:
         self._context, self._requeue = context, requeue
-        self._node = context.nodes[GROUP]
+        self._node = replica_of(context)
         self._views = context.parts[Views]
         self._long_interpreter = self._views.new_interpreter()
         self._call = RedisCall(context, "")
@@ -68,7 +68,7 @@ class OptimisticWriter:
             self._is_working = True
             self._context.background.start("run Redis commands", self._work())
 
-    def _on_failed(self, failure: tuple[int, dict[str, Any]]) -> None:
+    def _on_failed(self, failure: FailedEvent) -> None:
         self._has_seen_conflict |= failure[1]["reason"] == "version_mismatch"
 
     async def _work(self) -> None:
@@ -111,7 +111,8 @@ class OptimisticWriter:
             verdict = batch.add(job, is_blocked)
             if verdict is Verdict.LONG and not batch.jobs:
                 now_ms = batch.staged.now_ms
-                staged = self._views.open(cache(partial(self._node.machine.inner.line_at, time_ms=now_ms)), now_ms)
+                find = cache(partial(self._node.machine.inner.store.line_at, time_ms=now_ms))
+                staged = self._views.open(find, now_ms)
                 staged.long_run, staged.interpreter = LongRun(), self._long_interpreter
                 batch = Batch(staged)
                 verdict = await staged.long_run.run(partial(batch.add, job, is_blocked))
@@ -134,25 +135,25 @@ class OptimisticWriter:
         staged = batch.staged
         if len(staged.changes) > CHANGES_MAX:
             raise _NOT_UPGRADED
-        answer = await self._send(batch)
-        if answer["ok"]:
+        result = await self._send(batch)
+        if result["ok"]:
             self._losses, self._singles = 0, max(0, self._singles - 1)
             # Old log formats have no `time_ms` in the result. Then use the time at which the commands ran.
-            replied = Replied(answer["version"], answer.get("time_ms", staged.now_ms), [b"", *batch.pieces])
+            replied = Replied(result["version"], result.get("time_ms", staged.now_ms), [b"", *batch.pieces])
             for job, reply in zip(batch.jobs, batch.replies, strict=True):
                 self._waiting.pop(job).answer(self._context, replied, reply)
-        elif answer["reason"] == "quota" and staged.commands > 1:
+        elif result["reason"] == "quota" and staged.commands > 1:
             self._singles = staged.commands
-        elif answer["reason"] != "version_mismatch":
+        elif result["reason"] != "version_mismatch":
             # Only the commands that have run fail. The rest of a pipeline is sent again.
             for job in batch.jobs:
-                settle(self._waiting.pop(job).answered, [error_of(answer)])
+                settle(self._waiting.pop(job).answered, [error_of(result)])
         elif self._losses >= (TRIES_MAX if staged.long_run is None else LONG_TRIES_MAX):
             raise _OVERTAKEN
         else:
             self._losses += 1
 
-    async def _send(self, batch: Batch) -> dict[str, Any]:
+    async def _send(self, batch: Batch) -> ConditionalWriteResult:
         command = conditional_write_of(batch, self._node.id, "", 0)
         if not self._views.is_upgraded:
             for text in command.scripts:
@@ -167,7 +168,7 @@ class OptimisticWriter:
             command = replace(command, absent_since=self._ran_index)
         if command.messages and not self._losses:
             # `PUBLISH` has counted the subscribers in this replica. A retry is current, and must not fail for ever.
-            command = replace(command, subscriptions=self._node.machine.inner.subscriptions.version)
+            command = replace(command, subscriptions=self._node.machine.inner.store.subscriptions.version)
         unknown: OutcomeUnknown | None = None
         for _ in range(SENDS_MAX):
             try:

@@ -9,6 +9,7 @@ from msgspec import Struct
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.tables.kept_replies import Replied
 
 from .late_replies import LATE_MS, catch_up, correct, is_lost
@@ -49,7 +50,7 @@ class Pending(Struct, eq=False):
     def _finish(self, context: NodeContext, replied: Replied, reply: Reply, is_current: bool) -> None:
         outcomes = outcomes_of(reply, replied.pieces[1:], is_transaction=self.request.is_transaction)
         if reply.expiring:
-            node = context.nodes[GROUP]
+            node = replica_of(context)
             waited_ms = node.now_ms() - self.since_ms
             lost = [
                 each

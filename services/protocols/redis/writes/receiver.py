@@ -3,14 +3,13 @@
 Every member of the cache group has a receiver, even if its own Redis port is off.
 """
 
-from typing import Any
 
 from mufakat_server.common.wire import pack_known
 from mufakat_server.raft.driver import OPENING_TOPIC
 from mufakat_server.raft.peer_messages import Beacon
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC
+from mufakat_server.services.cache.replica import replica_of
+from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC, FailedEvent
 
 from .link import FRAME, RECEIPT, Downlink, unpack_frame
 from .messages import CommandRequest, Following, ForwardedRequests, unpack_requests
@@ -29,7 +28,7 @@ class _Link(Downlink):
 class Receiver:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        node = self._node = context.nodes[GROUP]
+        node = self._node = replica_of(context)
         #: The term of the attributes below.
         self._term = 0
         self._writer: Writer | None = None
@@ -61,7 +60,7 @@ class Receiver:
 
     def _on_opening(self, _: object) -> None:
         # The keys of an earlier leader's large commit must be reserved before the first command.
-        if self._node.machine.inner.large is not None:
+        if self._node.machine.inner.store.large is not None:
             self._node.turn_hooks[self.on_turn] = None
             self.on_turn(self._node.core.now_ms)
 
@@ -84,7 +83,7 @@ class Receiver:
         if not self._writer.on_turn(now_ms):
             node.turn_hooks.pop(self.on_turn, None)
 
-    def _on_failed(self, failure: tuple[int, dict[str, Any]]) -> None:
+    def _on_failed(self, failure: FailedEvent) -> None:
         if self._writer is not None and self._node.leads and self._term == self._node.core.state.term:
             self._writer.on_failed(*failure)
 

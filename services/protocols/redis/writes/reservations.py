@@ -5,25 +5,29 @@ has lost against a command of another protocol reserves its keys until it has ru
 """
 
 from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
 
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated.commands import Invalidate, Joined, decode
-from mufakat_server.services.cache.replicated.large_commits import LargeCommitStore
+from mufakat_server.services.cache.replicated.large_commits import changed_names
 from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
 
 from ..resp.glob_patterns import glob
 from ..staging.changes import StagedChanges
 from ..staging.types import Listing
 
+if TYPE_CHECKING:
+    from mufakat_server.services.cache.replicated.machine import CacheMachine
+
 #: A long write that lists more patterns than this reserves all keys.
 LISTINGS_MAX = 64
 
 
 class Reservations:
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica["CacheMachine"]) -> None:
         self._node = node
-        self._store: LargeCommitStore = node.machine.inner
+        self._store = node.machine.inner.store
         #: The keys and tags of the batches that run again.
         self.contested: set[str] = set()
         #: The keys of the commands that the gate holds. Later commands on these keys must not overtake them.
@@ -52,7 +56,7 @@ class Reservations:
         read, written, time_ms = read_names(command), written_names(command), core.cluster_time_ms(core.now_ms)
         must_wait = (
             not self.held.isdisjoint((*read, *written))
-            or not self.contested.isdisjoint(self._store.changed_names((), written, time_ms, with_tags=True))
+            or not self.contested.isdisjoint(changed_names(self._store, (), written, time_ms, with_tags=True))
             or (isinstance(command, Invalidate) and bool(self.listings))
             or (isinstance(command, Joined) and not command.keys)
             or self._conflicts(read, written, time_ms)
@@ -65,7 +69,7 @@ class Reservations:
         large, unsettled = self._store.large, self._store.unsettled
         if any(name in unsettled or name in self.decided for name in read):
             return True
-        changed = [*self._store.changed_names(read, written, time_ms, with_tags=True)]
+        changed = [*changed_names(self._store, read, written, time_ms, with_tags=True)]
         if any(name in self.names or (large and large.has(name)) or self._is_listed(name) for name in changed):
             return True
         if self.changed_at is not None:

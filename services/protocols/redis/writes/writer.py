@@ -24,9 +24,9 @@ from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
-from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import Edit, SettleLarge
-from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.cache.replicated.results import WriteResult
 
 from ..resp.errors import from_api
 from ..resp.replies import NO_ARRAY, OK, RedisError
@@ -64,8 +64,8 @@ class Writer:
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._node = context.nodes[GROUP]
-        self._store: LineStore = self._node.machine.inner
+        self._node = replica_of(context)
+        self._store = self._node.machine.inner.store
         self._views = context.parts[Views]
         self._long_interpreter = self._views.new_interpreter()
         self._reservations = Reservations(self._node)
@@ -216,26 +216,26 @@ class Writer:
             log.error("a command failed", repr(type(error)), exc_info=error)
             return None, ()
 
-    def on_failed(self, index: int, answer: dict[str, Any]) -> None:
+    def on_failed(self, index: int, result: WriteResult) -> None:
         """Handles an entry that has just been applied without an effect."""
         if self._long_write is not None and index == self._long_write.last_index:
-            self._long_write.failure = answer
+            self._long_write.failure = result
         appended = next((each for each in self._unapplied.batches if each.index == index), None)
         if appended is None:
             return
         origin, batch = appended.origin, appended.batch
-        if answer["reason"] == "quota":
+        if result["reason"] == "quota":
             self._serial_until_index = index + SERIAL_ENTRIES
-        if answer["reason"] == "quota" and batch.staged.commands == 1:
-            batch.jobs[0].preset = from_api(error_of(answer))
-        elif answer["reason"] == "quota":
+        if result["reason"] == "quota" and batch.staged.commands == 1:
+            batch.jobs[0].preset = from_api(error_of(result))
+        elif result["reason"] == "quota":
             origin.singles += batch.staged.commands
-        elif answer["reason"] == "version_mismatch":
+        elif result["reason"] == "version_mismatch":
             for name, _ in batch.versions():
                 self._reservations.contested.update((name, *self._reservations.tag_names(name)))
             self._set_gate()
         # The cache is overfull if the reason is "overloaded". It evicts nothing before the long write is decided.
-        waiting = self._blocked if answer["reason"] == "overloaded" else self._lost
+        waiting = self._blocked if result["reason"] == "overloaded" else self._lost
         waiting += [(origin, job) for job in batch.jobs]
         self._resume_index = self._node.core.log.last_index
 

@@ -8,7 +8,7 @@ from zlib import crc32
 
 from msgspec import msgpack
 
-from tests.released.data.logs.redis_commits import KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Splice, splice
+from tests.released.data.logs.redis_commits import KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Splice, splice, store_of
 from tests.released.data.logs.workload import SNAPSHOT, WALL_MS, Answer, Request, Step, Workload, request
 
 POLICIES = ("noeviction", "volatile-lru", "allkeys-lru", "volatile-first")
@@ -116,7 +116,7 @@ class CacheVersion9Workload(Workload):
 
     def _flush(self) -> Request:
         """Returns the effect of `FLUSHALL`, which is the removal of each existing key."""
-        return self._commit([_removed(key) for key in self.machine.inner.page("", "", 1_000)])
+        return self._commit([_removed(key) for key in store_of(self.machine).page("", "", 1_000)])
 
     def _key_tags(self) -> Iterator[Step]:
         """`view` depends on `user`. The last two commits also change `view`, which then survives."""

@@ -19,6 +19,11 @@ KEYS = ("r0", "r1", "\x100:%00%FF", "\x101:r0", "\x1015:%C3%A9")
 Splice = tuple[int, int, list[bytes], list[bytes]]
 
 
+def store_of(machine: Any) -> Any:
+    """Returns the state of a `ReplicatedMachine`. In older releases, the cache's machine is its own store."""
+    return getattr(machine.inner, "store", machine.inner)
+
+
 class RedisWorkload(Workload):
     def __init__(self, random: Random, machine: Any) -> None:
         super().__init__(random, machine)
@@ -44,7 +49,7 @@ class RedisWorkload(Workload):
             "scripts": [self.one_of(None, b"return 1", b"return 2", b"return '\xff'")],
             "absent_since": self.one_of(1, self._index),
             "messages": [(self.one_of(0, 2), b"news", b"\x00\xff")],
-            "subscriptions": self.machine.inner.subscriptions.version + self.chance(4),
+            "subscriptions": store_of(self.machine).subscriptions.version + self.chance(4),
             "uses_reserve": True,
             "claims": keys,
         }

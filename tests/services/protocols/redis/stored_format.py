@@ -62,7 +62,7 @@ async def record() -> Recording:
         with patch.object(log, "append", wraps=log.append) as append:
             for command in WAITS:
                 (await redis.connect(WAITING_NODE)).writer.write(f"{command}\r\n".encode())
-            await eventually(lambda: len(redis.cluster.machine.subscriptions.tables) >= len(WAITS))
+            await eventually(lambda: len(redis.cluster.machine.store.subscriptions.tables) >= len(WAITS))
             written = await run_all(redis, WRITES.split(";"), "node1")
         snapshot = list(log.nodes[0].machine.snapshot())
         replies = await run_all(redis, [command.strip() for command in READS.split(";")])

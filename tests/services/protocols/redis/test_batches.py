@@ -41,7 +41,7 @@ async def test_the_leader_reuses_its_collections_and_then_forgets_them(redis, cl
 
     assert found == [True] * 4
     assert list(leader.snapshot()) == list(follower.snapshot())
-    await eventually(lambda: not leader.precomputed)
+    await eventually(lambda: not leader.store.precomputed)
 
 
 async def test_a_pipeline_continues_after_errors(client):
@@ -117,24 +117,24 @@ async def test_a_reply_survives_a_snapshot_or_the_connection_closes(redis, other
         log.flush()
 
     assert await other.reader.readline() == reply
-    assert redis.cluster.machine.line("jobs").value.count == 1
+    assert redis.cluster.machine.store.line("jobs").value.count == 1
 
 
 async def test_replies_are_kept_only_until_their_node_has_them(redis, client, other):
     for _ in range(5):
         await other("INCR", "a")
 
-    assert [each.index for each in redis.cluster.machine.replies.of("node2")[0]] == [redis.cluster.log.index]
+    assert [each.index for each in redis.cluster.machine.store.replies.of("node2")[0]] == [redis.cluster.log.index]
     redis.cluster.log.advance(kept_replies.KEPT_MS_MAX + 1)
     await client("INCR", "a")
-    assert redis.cluster.machine.replies.of("node2")[0] == ()
+    assert redis.cluster.machine.store.replies.of("node2")[0] == ()
 
 
 async def test_the_node_that_received_a_write_gets_the_line_in_state_m(redis, client, other):
     await asyncio.gather(client("SET", "a", 1), other("SET", "b", 2))
     before = redis.cluster.log.index
 
-    assert [redis.cluster.machine.line(key).directory.holders for key in "ab"] == [
+    assert [redis.cluster.machine.store.line(key).directory.holders for key in "ab"] == [
         (("node1", "M"),), (("node2", "M"),),
     ]  # fmt: skip
     assert (await other("GET", "b"), redis.cluster.log.index) == (b"2", before)
@@ -177,7 +177,7 @@ async def test_a_small_write_does_not_wait_for_all_large_values(redis):
     requests = [CommandRequest([[b"SET", b"%d" % number, value]]) for number, value in enumerate(values)]
     await asyncio.gather(*(context.parts[Forwarder].submit(request).answered for request in requests))
 
-    assert redis.cluster.machine.line("12").version - before <= 2
+    assert redis.cluster.machine.store.line("12").version - before <= 2
 
 
 async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):
@@ -186,8 +186,8 @@ async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):
     await client.together(("INCR", "tagged"), ("INCR", "tagged"))
     await client.together(("SET", "lock", "me", "NX", "PX", 1000), ("APPEND", "lock", "!"))
 
-    assert redis.cluster.machine.line("tagged").tags == ("t",)
-    assert "lock" in redis.cluster.machine._pinned
+    assert redis.cluster.machine.store.line("tagged").tags == ("t",)
+    assert "lock" in redis.cluster.machine.store.pinned
 
 
 @pytest.mark.long

@@ -163,7 +163,7 @@ async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined,
 
     assert await client.together(("RPUSH", "jobs", "a"), ("LLEN", "jobs")) == [1, 1]
     await redis.cluster.hosts["node2"].parts[SubscriptionTable].flush()
-    assert redis.cluster.machine.subscriptions.tables == {}
+    assert redis.cluster.machine.store.subscriptions.tables == {}
 
 
 async def test_an_element_in_a_snapshot_serves_a_blocked_client(redis, client, popper):

@@ -146,7 +146,8 @@ async def test_locks_and_counters_of_queues_stay_pinned_when_they_move(redis, cl
     for words in (("SET", "lock", 1, "NX", "EX", 9), ("SET", "plain", 1), ("RENAME", "lock", "l"), ("SWAPDB", 0, 1)):
         await client(*words)
 
-    assert [redis.cluster.machine.is_pinned(f"\x101:{key}") for key in ("done", "l", "plain")] == [True, True, False]
+    store = redis.cluster.machine.store
+    assert [store.is_pinned(f"\x101:{key}") for key in ("done", "l", "plain")] == [True, True, False]
 
 
 async def test_a_worker_can_empty_a_queue_in_a_full_cache(redis, client):

@@ -57,7 +57,7 @@ async def test_restore_stores_exactly_the_elements_that_commands_would(redis, cl
     keys = [b"small hash", b"hash", b"list", b"set", b"zset", b"stream", b"empty stream"]
     for key in keys:
         assert await client("RESTORE", b"copy of " + key, 0, await client("DUMP", key)) == "OK"
-    line = redis.cluster.hosts["node1"].parts[Coherence].machine.line
+    line = redis.cluster.hosts["node1"].parts[Coherence].store.line
     for key in map(bytes.decode, keys):
         assert layout(line("copy of " + key).value) == layout(line(key).value)
 

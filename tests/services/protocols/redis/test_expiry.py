@@ -104,9 +104,10 @@ def test_deadlines_match_a_simple_model_with_outages_and_snapshots(seed, monkeyp
             deadlines = {name: end_ms - ms * ("value" in name) for name, end_ms in deadlines.items()}
 
         assert observable(twin.machine) == observable(log.machine)
-        found = {line.key: log.machine.deadline_of(line) for line in map(log.machine.line, deadlines) if line}
+        store = log.machine.store
+        found = {line.key: store.deadline_of(line) for line in map(store.line, deadlines) if line}
         assert found == {name: end_ms for name, end_ms in deadlines.items() if end_ms > log.time_ms}
     while (due_ms := log.machine.next_due_ms()) is not None:
         log.advance(max(0, due_ms - log.time_ms))
 
-    assert log.machine.statistics().lines == 0
+    assert log.machine.store.statistics().lines == 0

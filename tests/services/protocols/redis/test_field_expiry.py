@@ -38,7 +38,7 @@ async def sweep(redis):
 
 
 def stored_count(redis, name="h"):
-    line = redis.cluster.machine.line(name)
+    line = redis.cluster.machine.store.line(name)
     return 0 if line is None else line.value.count
 
 
@@ -195,7 +195,7 @@ async def test_leader_removes_untouched_fields_of_copied_and_moved_hashes(redis,
 
     await sweep(redis)
 
-    assert redis.cluster.machine.statistics().lines == 1
+    assert redis.cluster.machine.store.statistics().lines == 1
     shown = await redis.cluster.post("/cache/get", {"key": "h"}, "node3")
     assert shown["val"] == {"$type": "hash", "length": 1, "items": {"stays": "1"}}
 
@@ -207,7 +207,7 @@ async def test_leader_removes_the_fields_of_a_restored_hash(redis, client, clock
 
     await sweep(redis)
 
-    assert redis.cluster.machine.statistics().lines == 0
+    assert redis.cluster.machine.store.statistics().lines == 0
 
 
 async def test_leader_writes_nothing_while_no_field_is_due(redis, client, clock):
@@ -223,12 +223,12 @@ async def test_leader_writes_nothing_while_no_field_is_due(redis, client, clock)
 async def test_sweep_ends_if_the_key_itself_has_expired(redis, client, clock):
     await client.together(("HSET", "h", "a", 1), ("HEXPIRE", "h", 1, "FIELDS", 1, "a"), ("PEXPIRE", "h", 10**9))
     redis.cluster.log.apply(SetClocks(10**9, ()))
-    assert redis.cluster.machine.has("h")
+    assert redis.cluster.machine.store.has("h")
     clock.now_ms += 1000
 
     await sweep(redis)
 
-    assert not redis.cluster.machine.has("h")
+    assert not redis.cluster.machine.store.has("h")
 
 
 @pytest.mark.long

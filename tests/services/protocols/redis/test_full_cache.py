@@ -112,7 +112,7 @@ async def test_counter_is_pinned_with_a_renamed_collection_but_not_with_a_swappe
     await client.together(("MULTI",), ("RENAME", "new", "live"), ("INCR", "id"), ("EXEC",))
     await client("SWAPDB", 0, 1)
 
-    assert [redis.cluster.machine.is_pinned(f"\x101:{key}") for key in ("id", "plain")] == [True, False]
+    assert [redis.cluster.machine.store.is_pinned(f"\x101:{key}") for key in ("id", "plain")] == [True, False]
 
 
 @pytest.mark.parametrize(

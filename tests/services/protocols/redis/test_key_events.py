@@ -207,4 +207,4 @@ def test_the_setting_keeps_its_stored_form_and_survives_a_snapshot():
 
     assert encode_command(SetKeyEvents("gxeE")) == b"\x94\xaakey_events\x91\xa4gxeE\xc0\xc0"
     assert ["key_events", "gxeE"] in log.machine.inner.snapshot()
-    assert (log.restored().machine.inner.key_events, KEY_EVENT) == ("gxeE", -1)
+    assert (log.restored().machine.inner.store.key_events, KEY_EVENT) == ("gxeE", -1)

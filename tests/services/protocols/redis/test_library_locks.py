@@ -38,7 +38,7 @@ async def test_locks_are_never_evicted(redis, client):
     await client("EVALSHA", TO_WRITE, 1, "symfony", 0, "me", 1000)
     await client("EVALSHA", RENEW_HOLD, 1, "symfony", 0, "me", 5000)
 
-    assert sorted(redis.cluster.machine._pinned) == ["laravel", "pexpire", "redis-py", "set", "symfony"]
+    assert sorted(redis.cluster.machine.store.pinned) == ["laravel", "pexpire", "redis-py", "set", "symfony"]
     assert await client("DEL", "pexpire") == 1
 
 

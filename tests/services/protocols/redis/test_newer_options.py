@@ -81,12 +81,12 @@ async def test_empty_reads_reset_the_idle_time_once_per_interval(redis, client):
     clock = Clock(*redis.cluster.hosts.values())
     read = ("XREADGROUP", "GROUP", "g", "c", "BLOCK", 1, "STREAMS", "s", ">")
     await client.together(("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"), ("XADD", "s", 1, "a", 1), read)
-    version, times = redis.cluster.machine.line("s").version, []
+    version, times = redis.cluster.machine.store.line("s").version, []
 
     for step_ms in (SEEN_INTERVAL_MS - 1, 1):
         clock.now_ms += step_ms
         assert await client(*read) is None
-        is_written = redis.cluster.machine.line("s").version > version
+        is_written = redis.cluster.machine.store.line("s").version > version
         times.append((is_written, *(await client("XINFO", "CONSUMERS", "s", "g"))[0][5::2]))
 
     assert times == [(False, SEEN_INTERVAL_MS - 1, SEEN_INTERVAL_MS - 1), (True, 0, SEEN_INTERVAL_MS)]

@@ -241,7 +241,7 @@ async def test_each_client_may_have_20000_patterns_until_it_disconnects(redis, c
     assert (await subscribers["*:%d:x"].heard())[1] == b"*:7:x"
     for subscriber in subscribers.values():
         await subscriber.close()
-    await eventually(lambda: not redis.cluster.machine.subscriptions.tables)
+    await eventually(lambda: not redis.cluster.machine.store.subscriptions.tables)
 
 
 @pytest.mark.long

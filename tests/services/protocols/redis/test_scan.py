@@ -59,16 +59,16 @@ def test_keys_with_the_same_checksum_are_in_one_page(monkeypatch, ordered_max):
     monkeypatch.setattr(keyspace, "ORDERED_MAX", ordered_max)
     assert len({crc32(name.encode()) for name in TWINS}) == 1
     log = filled([*TWINS, "a", "b", "c"])
-    assert sorted(pages_of(log.machine, 0, b"", 1)) == [["a"], ["b"], sorted(TWINS), ["c"]]
+    assert sorted(pages_of(log.machine.store, 0, b"", 1)) == [["a"], ["b"], sorted(TWINS), ["c"]]
     log.apply(Delete(TWINS[1]))
-    assert sorted(pages_of(log.machine, 0, b"", 1)) == [["a"], ["b"], ["c"], [TWINS[0]]]
+    assert sorted(pages_of(log.machine.store, 0, b"", 1)) == [["a"], ["b"], ["c"], [TWINS[0]]]
 
 
 def test_other_keys_add_no_calls_to_the_scan_of_a_few_keys(monkeypatch):
     monkeypatch.setattr(keyspace, "ORDERED_MAX", 20)
     monkeypatch.setattr(keyspace, "SCANNED_MAX", 100)
     groups = {"other": 1000, "few": 20, "some": 30, name_in(1, b""): 20}
-    store = filled(f"{prefix}{number}" for prefix, size in groups.items() for number in range(size)).machine
+    store = filled(f"{prefix}{number}" for prefix, size in groups.items() for number in range(size)).machine.store
     assert [len(page) for page in pages_of(store, 0, b"few", 10)] == [10, 10]
     assert [len(page) for page in pages_of(store, 1, b"", 10)] == [10, 10]
     assert [len(page) for page in pages_of(store, 0, b"some", 30)] == [30]
@@ -95,7 +95,7 @@ def test_a_scan_ends_and_misses_no_key_while_keys_change_and_replicas_alternate(
         # A scan may change between its two methods at any call.
         monkeypatch.setattr(keyspace, "ORDERED_MAX", random.choice((0, 1000)))
         replica = copy(log.machine) if random.random() < 0.2 else log.machine
-        cursor, page = scan_page(replica, ranges_of(database, (b"",), prefix), cursor, random.randint(1, 8))
+        cursor, page = scan_page(replica.store, ranges_of(database, (b"",), prefix), cursor, random.randint(1, 8))
         assert set(page) <= set(present)
         found += page
         if not cursor:
@@ -110,4 +110,4 @@ def test_a_scan_ends_and_misses_no_key_while_keys_change_and_replicas_alternate(
     assert len(found) == len(set(found))
     assert set(wanted(lasting)) <= set(found)
     assert {key_in(name)[0] for name in found} <= {database}
-    assert sorted(name for _, name in log.machine.by_checksum.starting_at(0)) == sorted(present)
+    assert sorted(name for _, name in log.machine.store.by_checksum.starting_at(0)) == sorted(present)

@@ -49,7 +49,7 @@ async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis, ot
     with restored.behind_a_snapshot():
         pass
     assert list(restored.machine.snapshot()) == list(original.machine.snapshot())
-    assert restored.machine.inner.statistics() == original.machine.inner.statistics()
+    assert restored.machine.inner.store.statistics() == original.machine.inner.store.statistics()
 
 
 async def test_recorded_snapshot_has_every_kind_and_gives_the_recorded_replies(redis):
@@ -61,7 +61,7 @@ async def test_recorded_snapshot_has_every_kind_and_gives_the_recorded_replies(r
             node.machine.restore(RECORDED.snapshot)
 
     keys = "small", "hash", "set", "list", "bitmap", "zset", "stream"
-    assert [redis.cluster.machine.line(key).value.kind for key in keys] == ["small hash", *keys[1:]]
+    assert [redis.cluster.machine.store.line(key).value.kind for key in keys] == ["small hash", *keys[1:]]
     await check_replies(redis)
 
 

@@ -10,7 +10,7 @@ from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.cache.eviction_settings import set_policy
 from mufakat_server.services.cache.replicated.commands import SetKeyEvents
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
-from mufakat_server.services.cache.replicated.snapshots import SnapshotStore
+from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.cache.request_limits import limits_of
 
 from ...monitoring.info_counters import Statistics
@@ -37,9 +37,8 @@ class Parameter(NamedTuple):
     set: Callable[[Session, Any, Arguments], Awaitable[None]] | None = None
 
 
-def _store(session: Session) -> SnapshotStore:
-    store: SnapshotStore = session.call.node().machine.inner
-    return store
+def _store(session: Session) -> LineStore:
+    return session.call.node().machine.inner.store
 
 
 def _integer(text: str, lowest: int = NUMBER_MIN) -> int:
@@ -70,7 +69,7 @@ async def _set_policy(session: Session, name: str, words: Arguments) -> None:
 async def _set_key_events(session: Session, flags: str, words: Arguments) -> None:
     call, is_released = session.call, set(flags) <= _RELEASED_FLAGS
     # Libraries set the classes that they need at each start. That succeeds if an admin has turned them on.
-    if not _is_admin(session) and (is_released or set(flags) <= set((await call.linearizable()).key_events)):
+    if not _is_admin(session) and (is_released or set(flags) <= set((await call.linearizable()).store.key_events)):
         return
     with session.administering(words, "the keyspace notifications of all keys"):
         await call.linearizable()

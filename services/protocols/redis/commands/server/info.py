@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from mufakat_server.services.base.version import VERSION
-from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.databases import DATABASES
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.store import LineStore
 
@@ -38,8 +38,7 @@ _COUNTERS = (
 
 
 def _store(session: Session) -> LineStore:
-    store: LineStore = session.call.node().machine.inner
-    return store
+    return session.call.node().machine.inner.store
 
 
 def _statistics(session: Session) -> Statistics:
@@ -195,7 +194,7 @@ def memory(staged: StagedChanges, arguments: Arguments) -> Any:
 def _memory_stats(staged: StagedChanges) -> dict[bytes, Any]:
     if staged.call is not None:
         staged.call.check_unlimited("the memory of the whole cache")
-    found = staged.context.nodes[GROUP].machine.inner.statistics()
+    found = replica_of(staged.context).machine.inner.store.statistics()
     overhead = LINE_OVERHEAD_BYTES * found.lines
     return {
         b"total.allocated": found.bytes,
