@@ -14,23 +14,31 @@ from sys import maxsize
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters
+from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.lock.replicated.commands import Acquire, CancelWait, DropWaiters
 from mufakat_server.services.lock.replicated.deadlock_detection import Search
-from mufakat_server.services.lock.replicated.machine import LockMachine, with_later_fields
-from mufakat_server.services.lock.replicated.queries import Answer
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.lock.replicated.outcomes import OUTCOME_TOPIC, WaitOutcome, cancelled, granted, waiting
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
+from mufakat_server.services.lock.replicated.results import (
+    AcquireResult,
+    CancelWaitResult,
+    DropWaitersResult,
+    StoredResult,
+)
+from mufakat_server.services.lock.replicated.retries import with_later_fields
+from mufakat_server.services.lock.replicated.state import LockState
 from mufakat_server.services.lock.replicated.tables import LockTables
-from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, cancelled, granted
+from mufakat_server.services.lock.replicated.wait_lists import hold_of, notify_timeout, refresh, serve
 from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
 from .conversion import Conversion
 
 #: The snapshot format of `fc3f489`: its version, the number of fields per hold, and the number of fields per waiter.
 SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
-#: Result fields that `fc3f489` does not have.
-LATER = frozenset({"cycle_length", "more"})
 
-MACHINE = Conversion(replaced=("_handlers", "_limit", "_on_changed", "_tables", "limits"))
+MACHINE = Conversion(replaced=("_handlers", "_on_changed", "_tables", "limits", "state"))
+STATE = Conversion(replaced=("limit", "limits", "tables"))
 #: `hand_over` adds the waiters again, because the current rules merge the requests of one owner.
 TABLES = Conversion(
     moved=(
@@ -68,17 +76,42 @@ def _in_version0_format(record: list[Any]) -> list[Any]:
     return [table, *fields[: HOLD_FIELDS if table == "hold" else WAITER_FIELDS]]
 
 
-class Version0LockMachine(LockMachine):
+class Version0LockState(LockState):
     def __init__(self) -> None:
         super().__init__()
-        self._tables = Version0Tables()
+        self.tables = Version0Tables()
         # Disable `bytes_max`, which `fc3f489` lacks. Copying the limits is safe: they never change in version 0.
-        self._limit = {**self._limit, "bytes_max": maxsize}
+        self.limit = {**self.limit, "bytes_max": maxsize}
         #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
         #: This map is not replicated state. Only the node to which the client is connected needs it.
-        self._again: dict[str, list[str]] = {}
+        self.again: dict[str, list[str]] = {}
 
-    def _sweep(self, context: ApplyContext, swept_max: int) -> None:
+    def grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
+        hold = super().grant(context, waiter)
+        # Also grant the owner's other requests for this key. They are retries after a lost response.
+        for again in list(self.tables.waits.get(waiter.owner, {}).values()):
+            if again.key == waiter.key and (hold.exclusive or not again.exclusive):
+                self.tables.remove_waiter(again)
+                hold = refresh(self.tables, context, hold, again.ttl_ms)
+                self.notify(context, again, again.listeners, granted(hold))
+        return hold
+
+    def notify(
+        self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], result: AcquireResult
+    ) -> None:
+        """Emits the result for the waiter's request and for the retries of that request."""
+        for id in (waiter.id, *self.again.pop(waiter.id, ())):
+            context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, result)))
+        context.decided.append((waiter.id, result))
+
+
+class Version0LockMachine(LockMachine):
+    state: Version0LockState
+
+    def __init__(self) -> None:
+        super().__init__(Version0LockState())
+
+    def _sweep(self, context: ApplyContext, *, has_command: bool) -> None:
         tables = self._tables
         moved: dict[str, Lock] = {}
         timeouts: list[Waiter] = []
@@ -90,19 +123,22 @@ class Version0LockMachine(LockMachine):
             moved[hold.key] = tables.remove_hold(hold)
             context.spend(1)
         for key, lock in moved.items():
-            self._serve(context, key, lock)
+            serve(self.state, context, key, lock)
         for waiter in timeouts:
-            self._notify_timeout(context, waiter, waiter.listeners)
+            notify_timeout(self.state, context, waiter, waiter.listeners)
 
-    def to_store(self, answer: Answer) -> Answer:
+    def to_store(self, result: StoredResult) -> CommandResult:
         """Returns the result in the form that `fc3f489` stores."""
-        return {name: value for name, value in answer.items() if name not in LATER}
+        stored = result.copy()
+        stored.pop("cycle_length", None)
+        stored.pop("more", None)
+        return stored
 
-    def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer:
+    def repeat(self, context: ApplyContext, command: Any, stored: StoredResult) -> CommandResult:
         """Returns the stored result. If the original request still waits, the retry gets its outcome, too."""
         waiter = stored.pop("waiter", None)
         if waiter in self._tables.waiters:
-            self._again.setdefault(waiter, []).append(command.waiter)
+            self.state.again.setdefault(waiter, []).append(command.waiter)
         elif waiter is not None:
             event = WaitOutcome(command.waiter, command.key, command.owner, cancelled())
             context.events.append((OUTCOME_TOPIC, event))
@@ -110,17 +146,17 @@ class Version0LockMachine(LockMachine):
 
     # Commands
 
-    def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
-        return granted(self._refresh(context, hold, command.ttl_ms))
+    def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire) -> AcquireResult:
+        return granted(refresh(self._tables, context, hold, command.ttl_ms))
 
-    def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> Answer:
+    def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> AcquireResult:
         tables = self._tables
         if command.waiter in tables.waiters:
-            return {"waiting": True}
-        if lock.queue_length >= self._limit["waiters_per_key_max"]:
-            return self._full("quota", "waiters_per_key_max")
-        if len(tables.waiters) >= self._limit["waiters_max"]:
-            return self._full("overloaded", "waiters_max")
+            return waiting()
+        if lock.queue_length >= self.state.limit["waiters_per_key_max"]:
+            return self.state.full("quota", "waiters_per_key_max")
+        if len(tables.waiters) >= self.state.limit["waiters_max"]:
+            return self.state.full("overloaded", "waiters_max")
         waiter = new_waiter(context, command)
         if tables.holds_or_waits(waiter.owner) and not self._already_waits(waiter):
             search = Search(tables.locks, tables.waits, context.time_ms)
@@ -130,7 +166,7 @@ class Version0LockMachine(LockMachine):
             if cycle is not None:
                 return refuse_deadlock(context, cycle, len(cycle))
         tables.add_waiter(waiter)
-        return {"waiting": True}
+        return waiting()
 
     def _already_waits(self, waiter: Waiter) -> bool:
         """Returns True if the owner already waits for this key in the same or a stronger mode. The new waiter then
@@ -138,19 +174,19 @@ class Version0LockMachine(LockMachine):
         earlier = self._tables.waits.get(waiter.owner, {}).values()
         return any(each.key == waiter.key and (each.exclusive or not waiter.exclusive) for each in earlier)
 
-    def _cancel_wait(self, context: ApplyContext, command: CancelWait) -> Answer:
+    def _cancel_wait(self, context: ApplyContext, command: CancelWait) -> CancelWaitResult:
         waiter = self._tables.waiters.get(command.waiter)
         if waiter is not None:
-            self._serve(context, waiter.key, self._tables.remove_waiter(waiter))
-            self._notify(context, waiter, waiter.listeners, cancelled())
+            serve(self.state, context, waiter.key, self._tables.remove_waiter(waiter))
+            self.state.notify(context, waiter, waiter.listeners, cancelled())
             return {"ok": True, "cancelled": "waiting"}
-        hold = self._hold_of(context, command.key, command.owner)
+        hold = hold_of(self.state, context, command.key, command.owner)
         if hold is None or hold.waiter != command.waiter:
             return {"ok": True, "cancelled": None}
-        self._serve(context, command.key, self._tables.remove_hold(hold))
+        serve(self.state, context, command.key, self._tables.remove_hold(hold))
         return {"ok": True, "cancelled": "granted"}
 
-    def _drop_waiters(self, context: ApplyContext, command: DropWaiters) -> Answer:
+    def _drop_waiters(self, context: ApplyContext, command: DropWaiters) -> DropWaitersResult:
         tables = self._tables
         dropped = [
             waiter
@@ -159,41 +195,23 @@ class Version0LockMachine(LockMachine):
         ]
         moved = {waiter.key: tables.remove_waiter(waiter) for waiter in dropped}
         for key, lock in moved.items():
-            self._serve(context, key, lock)
+            serve(self.state, context, key, lock)
         for waiter in dropped:
-            self._notify(context, waiter, waiter.listeners, cancelled())
+            self.state.notify(context, waiter, waiter.listeners, cancelled())
         return {"ok": True, "dropped": len(dropped), "more": False}
-
-    # Helpers that several commands use
-
-    def _grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
-        hold = super()._grant(context, waiter)
-        # Also grant the owner's other requests for this key. They are retries after a lost response.
-        for again in list(self._tables.waits.get(waiter.owner, {}).values()):
-            if again.key == waiter.key and (hold.exclusive or not again.exclusive):
-                self._tables.remove_waiter(again)
-                hold = self._refresh(context, hold, again.ttl_ms)
-                self._notify(context, again, again.listeners, granted(hold))
-        return hold
-
-    def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """Emits the result for the waiter's request and for the retries of that request."""
-        for id in (waiter.id, *self._again.pop(waiter.id, ())):
-            context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, answer)))
-        context.decided.append((waiter.id, answer))
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
         return waiter in self._tables.waiters
 
     def hand_over(self, context: ApplyContext, to: LockMachine) -> None:
         """Moves all state into `to`, a machine with the current rules. Keeps holds even if they exceed its limits."""
-        waiting = list(self._tables.waiters.values())
-        for waiter in waiting:
+        waiters = list(self._tables.waiters.values())
+        for waiter in waiters:
             self._tables.remove_waiter(waiter)
-            for id in self._again.pop(waiter.id, ()):
+            for id in self.state.again.pop(waiter.id, ()):
                 # Report the retry as cancelled. Its node then proposes it again, and it joins the same waiter.
                 context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
-        TABLES.move(self._tables, to._tables)
-        for waiter in waiting:
-            to._tables.restore_waiter(waiter)
+        TABLES.move(self._tables, to.state.tables)
+        for waiter in waiters:
+            to.state.tables.restore_waiter(waiter)
         to.limits.raise_to_fit(to.used())

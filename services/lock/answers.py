@@ -4,13 +4,15 @@ A hold is one grant of a lock to one owner. A lock with slots is a semaphore. A 
 Work that must run once per period acquires the lock with that label, and releases it with `done`.
 """
 
-from typing import Any, Literal
+from collections.abc import Mapping
+from typing import Literal, overload
 
 from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.services.base.api.answers import Answer, NotDone
+from mufakat_server.services.base.replicated.command import CommandResult
 
-ModeName = Literal["exclusive", "shared"]
+from .replicated.results import ModeName
 
 
 class Holder(Struct):
@@ -243,12 +245,17 @@ class Graph(Answer, kw_only=True):
 _SECONDS_NAMES = {"expires_ms": "expires_in_s", "deadline_ms": "deadline_in_s"}
 
 
-def in_seconds(answer: dict[str, Any], now_ms: int) -> dict[str, Any]:
-    """Returns a copy of a state machine result in which each cluster time is converted to seconds from now."""
-    converted = {}
-    for name, value in answer.items():
+@overload
+def in_seconds(result: CommandResult, now_ms: int) -> CommandResult: ...
+@overload
+def in_seconds(result: Mapping[str, object], now_ms: int) -> Mapping[str, object]: ...
+def in_seconds(result: Mapping[str, object], now_ms: int) -> Mapping[str, object]:
+    """Returns a copy of a result, or of one of its rows, in which each cluster time is converted to seconds from
+    now. The copy is input for `msgspec.convert`, so its type declares only the fields that all results have."""
+    converted: dict[str, object] = {}
+    for name, value in result.items():
         if name in _SECONDS_NAMES:
-            converted[_SECONDS_NAMES[name]] = None if value is None else max(0, value - now_ms) / 1000
+            converted[_SECONDS_NAMES[name]] = max(0, value - now_ms) / 1000 if isinstance(value, int) else None
         elif type(value) is list:
             converted[name] = [in_seconds(item, now_ms) for item in value]
         else:

@@ -16,11 +16,11 @@ from .bodies import ListQuery
 from .replicated.machine import LockMachine
 
 
-async def page_of(call: Call, asked: ListQuery) -> Listed:
+async def page_of(call: Call[LockMachine], asked: ListQuery) -> Listed:
     """Returns the requested page. Raises `ApiError` (400) if `after` is not a valid cursor."""
     cursor = None if asked.sort == "name" else parse_cursor(asked.after)
     prefixes = narrowed(call.prefixes, asked.prefix)
-    machine: LockMachine = await call.linearizable()
+    machine = await call.linearizable()
     if cursor is None:
         keys, after = await search(machine.page, prefixes, asked.after, asked.limit, asked.contains)
     else:

@@ -6,7 +6,6 @@ reports times on the cluster's replicated clock ("cluster time"). The operations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +17,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Event, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, bodies, listing
@@ -43,6 +43,8 @@ from .local.recent_deadlocks import Deadlocks, visible_steps
 from .local.waiting import LockWaits
 from .local.watching import LockWatches
 from .replicated.commands import Acquire, Release, Renew
+from .replicated.machine import LockMachine
+from .replicated.results import AcquireResult, GrantRow
 
 _LIMIT_DETAILS = {
     "holds_max": "The limit of held locks is reached. Release some locks first.",
@@ -61,7 +63,7 @@ logger = get_logger("services.lock")
 lock = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: Replica) -> None:
+def attach(context: NodeContext, node: Replica[LockMachine]) -> None:
     """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
     waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
     context.parts[Deadlocks] = Deadlocks(node)
@@ -89,7 +91,7 @@ def attach(context: NodeContext, node: Replica) -> None:
     refuses=(*WRITE, "deadlock"),
     example=_EXAMPLE | {"ttl": 60, "wait": 5},
 )
-async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted | NotKept:
+async def acquire(call: Call[LockMachine], body: bodies.AcquireBody) -> Granted | NotGranted | NotKept:
     """Acquire a lock, or wait for it in order of arrival."""
     context = call.context
     command = bodies.acquire_of(body, context)
@@ -110,7 +112,7 @@ async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted 
     refuses=(*WRITE, "deadlock"),
     example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "ttl": 60, "wait": 5},
 )
-async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll | NoneGranted | NotKept:
+async def acquire_many(call: Call[LockMachine], body: bodies.AcquireManyBody) -> GrantedAll | NoneGranted | NotKept:
     """Acquire several locks atomically: all of them or none."""
     context = call.context
     command = bodies.acquire_many_of(body, context)
@@ -124,11 +126,21 @@ async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll |
         result = _failed(call, result)
     if isinstance(command, Acquire):
         check(result)
-        result = {"key": command.key, "locks": [{"key": command.key, **result}], **result}
+        result = _as_result_of_many(result, command.key)
     return to_answer(in_seconds(result, _now_ms(call)), GrantedAll, NoneGranted)
 
 
-def _failed(call: Call, result: dict[str, Any]) -> dict[str, Any]:
+def _as_result_of_many(result: AcquireResult, key: str) -> AcquireResult:
+    """Adds the fields in which the result of `AcquireMany` differs from that of `Acquire`."""
+    if "mode" not in result:
+        return {**result, "key": key}
+    grant: GrantRow = {
+        "key": key, "token": result["token"], "mode": result["mode"], "expires_ms": result["expires_ms"]
+    }  # fmt: skip
+    return {**result, "locks": [grant]}
+
+
+def _failed(call: Call, result: AcquireResult) -> AcquireResult:
     """Counts a failed acquire. If a limit caused the failure, adds advice for the client to the result."""
     call.context.metrics.served.locks_failed += 1
     if result["reason"] == "deadlock":
@@ -143,7 +155,7 @@ def _failed(call: Call, result: dict[str, Any]) -> dict[str, Any]:
     refuses=WRITE,
     example=_EXAMPLE,
 )
-async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:
+async def release(call: Call[LockMachine], body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:
     """Release a lock."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
     result = await _change_hold(call, Release(key, owner, body.token, body.done))
@@ -153,14 +165,14 @@ async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | 
 
 
 @lock.answers("lock.renew", post("/lock/renew"), refuses=WRITE, example=_EXAMPLE | {"ttl": 30})
-async def renew(call: Call, body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
+async def renew(call: Call[LockMachine], body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
     """Renew a lock so that it expires `ttl` seconds from now."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
     result = await _change_hold(call, Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
     return to_answer(in_seconds(result, _now_ms(call)), Granted, NotHeld)
 
 
-async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
+async def _change_hold(call: Call[LockMachine], command: Release | Renew) -> CommandResult:
     """Replicates a release or a renewal, and returns its result.
 
     The oldest log format (version 0) cannot store a fencing token in these commands, so this node checks the token
@@ -172,30 +184,31 @@ async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     if command.token is None or machine.version > VERSION_0:
         return await call.replicate(command)
     await node.read_index(call.deadline_ms)
-    inner: Any = machine.inner
-    fits = inner.validate(command.key, command.token).get("owner") == command.owner
+    verdict = machine.inner.validate(command.key, command.token)
+    fits = verdict["ok"] and verdict["owner"] == command.owner
     if fits or call.has_known_key():
         return await call.replicate_at(node, replace(command, token=None), command)
     return {"ok": False, "reason": "not_held"}
 
 
 @lock.answers("lock.force_release", post("/lock/force_release"), refuses=WRITE, right="admin", example={"key": "A"})
-async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceReleased | Free | NotKept:
+async def force_release(call: Call[LockMachine], body: bodies.ForceReleaseBody) -> ForceReleased | Free | NotKept:
     """Release a lock without the consent of its holders.
 
     The node logs the address of the caller.
     """
     command = bodies.force_release_of(body, call.context)
     result = await call.replicate(command)
+    released_count = result.get("released_count", 0)
     logger.warning(
         "forced release",
         key=command.key,
         owner=command.owner,
         asked_from=call.asked_from,
         released=[held["owner"] for held in result.get("released", [])],
-        released_count=result.get("released_count", 0),
+        released_count=released_count,
     )
-    call.context.metrics.served.locks_released += result.get("released_count", 0)
+    call.context.metrics.served.locks_released += released_count
     return to_answer(in_seconds(result, _now_ms(call)), ForceReleased, Free)
 
 
@@ -209,18 +222,18 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
     right="reader",
     example={"key": "A", "token": 7},
 )
-async def validate(call: Call, body: bodies.ValidateBody) -> Valid | NotValid:
+async def validate(call: Call[LockMachine], body: bodies.ValidateBody) -> Valid | NotValid:
     """Check whether a fencing token is still valid."""
     key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
-    result: dict[str, Any] = machine.validate(key, body.token)
+    result = machine.validate(key, body.token)
     answer = to_answer(in_seconds(result, _now_ms(call)), Valid, NotValid)
     assert not isinstance(answer, NotKept), "a read has no stored response"
     return answer
 
 
 @lock.answers("lock.status", get("/lock/status"), refuses=READ, example={"key": "A"})
-async def status(call: Call, body: bodies.LockBody) -> Status:
+async def status(call: Call[LockMachine], body: bodies.LockBody) -> Status:
     """Show the holders and waiters of a lock."""
     key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
@@ -230,7 +243,7 @@ async def status(call: Call, body: bodies.LockBody) -> Status:
 @lock.events(
     "lock.watch", get("/lock/watch"), of={"holders": Holders}, refuses=(*READ, "quota"), example={"key": "A"}
 )
-async def watch(call: Call, body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
+async def watch(call: Call[LockMachine], body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
     """Watch the holders of a lock.
 
     The first event has the current holders, and each change sends another event. A client that reconnects, or is
@@ -244,7 +257,7 @@ async def watch(call: Call, body: bodies.WatchQuery) -> AsyncIterator[list[Event
 
 
 @lock.answers("lock.list", get("/lock/list"), refuses=READ, example={"prefix": "job:"})
-async def list_locks(call: Call, body: bodies.ListQuery) -> Listed:
+async def list_locks(call: Call[LockMachine], body: bodies.ListQuery) -> Listed:
     """List the held locks, by key or by number of waiters.
 
     Expired locks are skipped, and a search reads at most 100,000 keys per page. So a page may have fewer rows than
@@ -254,7 +267,7 @@ async def list_locks(call: Call, body: bodies.ListQuery) -> Listed:
 
 
 @lock.answers("lock.graph", get("/lock/graph"), refuses=READ, example={"client_id": "client1"})
-async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
+async def graph(call: Call[LockMachine], body: bodies.GraphQuery) -> Graph:
     """Show the wait-for graph of owners and locks.
 
     By default, the graph has all locks that have waiters. If you name a lock or an owner, you get only the part of

@@ -17,6 +17,7 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import DropWaiters
+from ..replicated.machine import LockMachine
 from .waiting import keep_place_ms
 
 #: Interval at which the leader checks for silent nodes while requests are waiting.
@@ -25,7 +26,7 @@ LOOK_S = 0.5
 RETRY_S = 0.5
 
 
-async def drop_absent_waiters(context: NodeContext, node: Replica) -> None:
+async def drop_absent_waiters(context: NodeContext, node: Replica[LockMachine]) -> None:
     """Removes waiting requests: first from this node's earlier boots, then from absent nodes. Runs forever."""
 
     def has_late_waiters() -> bool:
@@ -47,7 +48,7 @@ async def drop_absent_waiters(context: NodeContext, node: Replica) -> None:
                 await _drop(node, DropWaiters(absent, keep_ms=keep_place_ms(node)))
 
 
-def absent_nodes(node: Replica, gone_ms: int) -> list[str]:
+def absent_nodes(node: Replica[LockMachine], gone_ms: int) -> list[str]:
     """Returns the other nodes that have waiting requests and are absent. A node is absent if it is not a member or
     has been silent for `gone_ms`. Only the leader knows this, so other nodes return an empty list."""
     if not node.leads:
@@ -57,7 +58,7 @@ def absent_nodes(node: Replica, gone_ms: int) -> list[str]:
     return [name for name, silence_ms in silences if silence_ms is None or silence_ms >= gone_ms]
 
 
-async def _drop_own(node: Replica, command: DropWaiters) -> None:
+async def _drop_own(node: Replica[LockMachine], command: DropWaiters) -> None:
     """Retries the command until it succeeds. Applying it twice is harmless: it keeps this boot's requests."""
     while True:
         try:
@@ -69,7 +70,7 @@ async def _drop_own(node: Replica, command: DropWaiters) -> None:
             await asyncio.sleep(RETRY_S)
 
 
-async def _drop(node: Replica, command: DropWaiters) -> None:
+async def _drop(node: Replica[LockMachine], command: DropWaiters) -> None:
     """Proposes the command repeatedly until no matching request is left. Raises `RaftError`."""
     while (await propose(node, command))["more"]:
         pass

@@ -7,12 +7,12 @@ from ..replicated.machine import LockMachine
 
 
 class LockHistory(ItemHistory):
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica[LockMachine]) -> None:
         super().__init__(("holders", "waiting"), (), self._measure, is_current=lambda: node.is_current)
         self._node = node
 
     def _measure(self, key: str) -> tuple[int, int]:
-        machine: LockMachine = self._node.machine.inner
+        machine = self._node.machine.inner
         holders = sum(row["holder_count"] for row in machine.summaries([key]))
         # The query above omits a lock without holders. Such a lock can still have waiters, so count them separately.
         return holders, dict(machine.wait_list_lengths(key, "", 1)).get(key, 0)

@@ -14,7 +14,7 @@ If a request is granted after its client has left, the node releases the lock.
 
 import asyncio
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -34,7 +34,8 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
 from ..replicated.machine import LockMachine
-from ..replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
+from ..replicated.outcomes import OUTCOME_TOPIC, WaitOutcome
+from ..replicated.results import AcquireResult
 
 #: Pause before the node retries a request after an unknown outcome.
 RETRY_S = 0.1
@@ -46,7 +47,7 @@ KEEP_PLACE_MS = 3_000
 #: After a pause of this length, a disconnect may only mean that the client has left for another node.
 FROZEN_MS = 2_000
 
-CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
+CANCELLED_RESULT: AcquireResult = {"ok": False, "reason": CANCELLED}
 
 
 class CancelledRequest(NamedTuple):
@@ -89,11 +90,11 @@ class Wait:
     def begin(self, command: Acquire | AcquireMany) -> None:
         """Starts a new attempt, and discards the outcome of the previous attempt."""
         self.command = command
-        self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
+        self.outcome: asyncio.Future[AcquireResult] = asyncio.get_running_loop().create_future()
 
-    def resolve(self, answer: dict[str, Any]) -> None:
+    def resolve(self, result: AcquireResult) -> None:
         if not self.outcome.done():
-            self.outcome.set_result(answer)
+            self.outcome.set_result(result)
 
     def fail(self, error: RaftError) -> bool:
         """Fails the request. Returns False if the request already has an outcome, which its client will receive."""
@@ -110,12 +111,12 @@ class Wait:
             self.outcome.result()
 
     @property
-    def grant_or_cancelled(self) -> dict[str, Any]:
-        """The grant if it has arrived, otherwise `CANCELLED_ANSWER`. A grant can arrive even if proposing failed."""
+    def grant_or_cancelled(self) -> AcquireResult:
+        """The grant if it has arrived, otherwise `CANCELLED_RESULT`. A grant can arrive even if proposing failed."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
-        return CANCELLED_ANSWER
+        return CANCELLED_RESULT
 
 
 class LockWaits:
@@ -126,7 +127,7 @@ class LockWaits:
         background: runs the tasks that outlive a request.
     """
 
-    def __init__(self, node: Replica, prefix: str, background: Background) -> None:
+    def __init__(self, node: Replica[LockMachine], prefix: str, background: Background) -> None:
         self._node = node
         self._prefix = prefix
         self._background = background
@@ -150,8 +151,7 @@ class LockWaits:
     @property
     def machine(self) -> LockMachine:
         """The lock state machine. Installing a snapshot replaces this object."""
-        machine: LockMachine = self._node.machine.inner
-        return machine
+        return self._node.machine.inner
 
     @property
     def waiting(self) -> int:
@@ -162,7 +162,7 @@ class LockWaits:
         """The number of cancellations that are not confirmed yet."""
         return len(self._cancellations) + len(self._refusals)
 
-    async def acquire(self, call: Call, command: Acquire | AcquireMany) -> dict[str, Any]:
+    async def acquire(self, call: Call, command: Acquire | AcquireMany) -> AcquireResult:
         """Proposes a request that may wait, and returns its final result.
 
         Raises:
@@ -171,7 +171,7 @@ class LockWaits:
         wait = self._waits[command.waiter] = Wait(command)
         freezes = self._freezes
         try:
-            answer = await self._retry_until_decided(call, wait, command)
+            result = await self._retry_until_decided(call, wait, command)
         except (asyncio.CancelledError, OutcomeUnknown):
             if wait.refusal is None:
                 self._cancel(command, keeps_place=self._freezes != freezes)
@@ -179,19 +179,19 @@ class LockWaits:
         finally:
             del self._waits[command.waiter]
         call.undo = partial(self._cancel, command)
-        return answer
+        return result
 
     async def _retry_until_decided(
         self, call: Call, wait: Wait, asked: Acquire | AcquireMany
-    ) -> dict[str, Any]:
+    ) -> AcquireResult:
         loop = asyncio.get_running_loop()
         until = loop.time() + asked.wait_ms / 1000
         unknown: OutcomeUnknown | None = None
         while True:
             try:
-                answer = await self._attempt(call, wait, asked)
+                result = await self._attempt(call, wait, asked)
             except OutcomeUnknown as error:
-                unknown, answer = error, wait.grant_or_cancelled
+                unknown, result = error, wait.grant_or_cancelled
             except NotDone:
                 if unknown is None:
                     raise
@@ -201,11 +201,11 @@ class LockWaits:
                     if self._node.closed is not None:
                         raise unknown from None
                     await asyncio.sleep(RETRY_S)
-                answer = wait.grant_or_cancelled
+                result = wait.grant_or_cancelled
             else:
                 unknown = None
-            if answer.get("reason") != CANCELLED:
-                return answer
+            if result.get("reason") != CANCELLED:
+                return result
             if wait.refusal is not None:
                 # Do not retry: the pending cancellation of this request could release a lock that the retry gets.
                 raise unknown or wait.refusal
@@ -213,31 +213,29 @@ class LockWaits:
             if left_ms <= 0:
                 if unknown is not None:
                     raise unknown
-                if isinstance(asked, AcquireMany):
-                    return self.machine.refusal_of_all("timeout", asked.locks)
-                return self.machine.refusal("timeout", asked.key)
+                return self.machine.timeout_of(asked)
             wait.begin(replace(asked, wait_ms=left_ms))
 
-    async def _attempt(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> dict[str, Any]:
+    async def _attempt(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> AcquireResult:
         """Makes one attempt. `asked` is the client's original command; `wait.command` has the remaining wait time."""
-        answer: dict[str, Any] = await call.replicate_at(self._node, wait.command, asked)
-        if answer.get("replayed") and self._was_cancelled(wait.command, answer):
-            answer = await propose(self._node, wait.command, deadline_ms=call.deadline_ms)
-        if answer.get("waiting"):
+        result = await call.replicate_at(self._node, wait.command, asked)
+        if result.get("replayed") and self._was_cancelled(wait.command, result):
+            result = await propose(self._node, wait.command, deadline_ms=call.deadline_ms)
+        if result.get("waiting"):
             return await self._decision(wait, call.deadline_ms)
         # If the Raft node has stopped in the meantime, this request is being cancelled. Do not report a grant.
         wait.check_not_failed()
-        answer.pop("waiter", None)
-        return answer
+        result.pop("waiter", None)
+        return result
 
-    def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """Returns True if `answer` grants a lock that is already released. This happens only in log version 0,
+    def _was_cancelled(self, command: Acquire | AcquireMany, result: AcquireResult) -> bool:
+        """Returns True if `result` grants a lock that is already released. This happens only in log version 0,
         where a retry gets the stored grant even after the request was cancelled."""
-        if self._node.machine.version > VERSION_0 or "token" not in answer:
+        if self._node.machine.version > VERSION_0 or "token" not in result:
             return False
-        return not self.machine.validate(command.key, answer["token"])["ok"]
+        return not self.machine.validate(command.key, result["token"])["ok"]
 
-    async def _decision(self, wait: Wait, deadline_ms: int) -> dict[str, Any]:
+    async def _decision(self, wait: Wait, deadline_ms: int) -> AcquireResult:
         extension = self._node.deadlines.extension(deadline_ms, wait_ms=wait.command.wait_ms)
         try:
             async with step_timeout(wait.command.wait_ms / 1000 + WAIT_GRACE_S, extension):
@@ -261,7 +259,7 @@ class LockWaits:
             keys = tuple(each["key"] for each in event.answer.get("locks", ())) or (event.key,)
             self._cancellations.add(event.waiter, CancelledRequest(keys, event.owner, event.waiter))
 
-    def _on_restored(self, _: Any) -> None:
+    def _on_restored(self, _: object) -> None:
         """Fails the requests that are no longer in the wait lists after a snapshot was installed. This node skipped
         the entries that decided them, so no event will arrive. Such a request may have been granted."""
         machine = self.machine

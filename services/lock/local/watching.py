@@ -45,7 +45,7 @@ class Watch:
 class LockWatches:
     """The watches of one node."""
 
-    def __init__(self, node: Replica) -> None:
+    def __init__(self, node: Replica[LockMachine]) -> None:
         self._node = node
         self._by_key: dict[str, list[Watch]] = {}
         self.count = 0
@@ -53,7 +53,7 @@ class LockWatches:
         node.subscribe(CLOSED_TOPIC, self._end_all)
         node.subscribe(LEADERLESS_TOPIC, self._end_all)
 
-    async def events(self, call: Call, key: str, since: str | None) -> AsyncGenerator[list[Event], None]:
+    async def events(self, call: Call[LockMachine], key: str, since: str | None) -> AsyncGenerator[list[Event], None]:
         """Yields batches of events. An empty batch is a heartbeat.
 
         Raises:
@@ -61,7 +61,7 @@ class LockWatches:
                 its leader.
             RaftError: see `RaftNode.read_index`.
         """
-        machine: LockMachine = await call.linearizable()
+        machine = await call.linearizable()
         if self._node.closed is not None:
             raise self._node.closed
         if self._node.machine.version == VERSION_0:
@@ -98,7 +98,7 @@ class LockWatches:
 
     def _on_restored(self, _: object) -> None:
         """A snapshot replaces the state machine, and may skip changes."""
-        machine: LockMachine = self._node.machine.inner
+        machine = self._node.machine.inner
         machine.observe(self._by_key, self._on_changed)
         for key in self._by_key:
             self._on_changed(key, machine.holding(key))

@@ -9,10 +9,19 @@ with a default. Durations are in milliseconds of the Raft group's clock. The API
 
 from typing import Any, ClassVar
 
-from mufakat_server.services.base.replicated.command import Command
+from mufakat_server.services.base.replicated.command import Command, CommandResult
+
+from .results import (
+    AcquireResult,
+    CancelWaitResult,
+    CancelWaitsResult,
+    DropWaitersResult,
+    ForceReleaseResult,
+    RenewResult,
+)
 
 
-class Acquire(Command[Any], frozen=True):
+class Acquire(Command[AcquireResult], frozen=True):
     """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request waits."""
 
     OP: ClassVar[str] = "acquire"
@@ -47,7 +56,7 @@ class Acquire(Command[Any], frozen=True):
         return (self.key,)
 
 
-class AcquireMany(Command[Any], frozen=True):
+class AcquireMany(Command[AcquireResult], frozen=True):
     """Acquires several locks atomically for `owner`. A request that waits joins the wait lists of all its locks.
     The other fields are as in `Acquire`."""
 
@@ -77,7 +86,7 @@ class AcquireMany(Command[Any], frozen=True):
         return self.locks[0][1]
 
 
-class Release(Command[Any], frozen=True):
+class Release(Command[CommandResult], frozen=True):
     """Releases the lock `key` of `owner`. If `token` is given, it must be the fencing token of the hold. With `done`,
     the lock is not granted again for the `period` that it was acquired with."""
 
@@ -91,7 +100,7 @@ class Release(Command[Any], frozen=True):
     done: bool = False
 
 
-class Renew(Command[Any], frozen=True):
+class Renew(Command[RenewResult], frozen=True):
     """Makes the hold of `owner` on `key` expire `ttl_ms` from now. With `token`, the hold must have that token."""
 
     OP: ClassVar[str] = "renew"
@@ -104,7 +113,7 @@ class Renew(Command[Any], frozen=True):
     token: int | None = None
 
 
-class ForceRelease(Command[Any], frozen=True):
+class ForceRelease(Command[ForceReleaseResult], frozen=True):
     """Removes the hold of `owner` on `key`, or all holds on `key` if `owner` is None."""
 
     OP: ClassVar[str] = "force_release"
@@ -113,7 +122,7 @@ class ForceRelease(Command[Any], frozen=True):
     owner: str | None = None
 
 
-class CancelWait(Command[Any], frozen=True):
+class CancelWait(Command[CancelWaitResult], frozen=True):
     """Cancels the request with the id `waiter` after its client has disconnected. If the lock was granted in the
     meantime, it is released, unless another request of the same owner shares the hold. For an `AcquireMany`, `key` is
     any of its keys."""
@@ -125,7 +134,7 @@ class CancelWait(Command[Any], frozen=True):
     waiter: str
 
 
-class CancelWaits(Command[Any], frozen=True):
+class CancelWaits(Command[CancelWaitsResult], frozen=True):
     """Cancels several requests. Each item of `waits` is `(key, owner, waiter)`, as in `CancelWait`.
 
     With `keep_ms`, an owner that has no other request keeps its place in the wait list for that long.
@@ -140,7 +149,7 @@ class CancelWaits(Command[Any], frozen=True):
     keep_ms: int = 0
 
 
-class DropWaiters(Command[Any], frozen=True):
+class DropWaiters(Command[DropWaitersResult], frozen=True):
     """Removes the waiting requests that came through `node`, after that node has restarted or become unreachable.
     One command removes at most 1,000 requests. If some remain, the field `more` of the result is true."""
 

@@ -16,11 +16,12 @@ might close an undetected cycle.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from mufakat_server.common.structures.large_dict import TextDict
 
 from .records import Hold, Lock, Waiter
+from .results import AcquireResult, CycleRow
 from .tables import LockTables
 
 #: Maximum number of visits in one search. Enough for two locks, each with 10,000 holders and 10,000 waiters.
@@ -44,12 +45,12 @@ class Deadlock(NamedTuple):
     time_ms: int
     owner: str
     key: str
-    #: The first edges of the cycle, in the format of `describe_cycle`.
-    cycle: list[dict[str, str]]
+    #: The first edges of the cycle.
+    cycle: list[CycleRow]
     cycle_length: int
 
     @property
-    def answer(self) -> dict[str, Any]:
+    def result(self) -> AcquireResult:
         return {"ok": False, "reason": "deadlock", "cycle": self.cycle, "cycle_length": self.cycle_length}
 
 
@@ -230,9 +231,8 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
     return False
 
 
-def describe_cycle(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[str, str]]:
-    """Returns `{"owner", "waits_for_key", "held_by"}` for each of the first edges of a cycle. `held_by` is the next
-    owner in the cycle, which holds the key or is ahead in its wait list."""
+def describe_cycle(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[CycleRow]:
+    """Returns the first edges of a cycle."""
     following = [*cycle[1 : steps_max + 1], cycle[0]]
     return [
         {"owner": waiter.owner, "waits_for_key": waiter.key, "held_by": after.owner}

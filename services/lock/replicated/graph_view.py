@@ -10,10 +10,13 @@ result. The functions are read-only. Times are on the cluster's replicated clock
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
+from typing import Literal, NotRequired, TypedDict
+
+from mufakat_server.services.base.replicated.command import CommandResult
 
 from . import queries
-from .queries import Answer
 from .records import MODES, Hold, Lock, Waiter
+from .results import ModeName, SlotFields
 from .tables import LockTables
 
 #: Maximum number of holders, and of waiters, shown per lock. There is one exception: if a query came to the lock by
@@ -23,20 +26,48 @@ SHOWN_PER_LOCK_MAX = 16
 VISITED_MAX = 20_000
 
 
-def page(tables: LockTables, after: str, edges_max: int, prefixes: tuple[str, ...]) -> Answer:
+class NodeRow(TypedDict):
+    kind: Literal["lock", "owner"]
+    name: str
+    #: Only for a lock.
+    holder_count: NotRequired[int]
+    queue_length: NotRequired[int]
+
+
+class EdgeRow(SlotFields):
+    owner: str
+    key: str
+    relation: Literal["holds", "waits"]
+    mode: ModeName
+    #: Only for the relation `holds`.
+    token: NotRequired[int]
+    expires_ms: NotRequired[int | None]
+    #: Only for the relation `waits`.
+    place: NotRequired[int]
+    deadline_ms: NotRequired[int]
+
+
+class GraphResult(CommandResult):
+    nodes: list[NodeRow]
+    edges: list[EdgeRow]
+    left_out: bool
+    next: str | None
+
+
+def page(tables: LockTables, after: str, edges_max: int, prefixes: tuple[str, ...]) -> GraphResult:
     """Returns the locks that have waiters, in key order, starting after the key `after`. Adds whole locks until the
     page has at least `edges_max` edges. `next` in the result is the cursor of the next page."""
     builder = GraphBuilder(tables, edges_max, prefixes)
     last = after
     for key in chain.from_iterable(tables.contended.begins_with(prefix, after) for prefix in prefixes):
         if builder.is_full:
-            return builder.answer(following=last)
+            return builder.result(following=last)
         builder.add(key)
         last = key
-    return builder.answer()
+    return builder.result()
 
 
-def around(tables: LockTables, key: str, owner: str, edges_max: int, prefixes: tuple[str, ...]) -> Answer:
+def around(tables: LockTables, key: str, owner: str, edges_max: int, prefixes: tuple[str, ...]) -> GraphResult:
     """Returns the part of the graph around a lock or an owner, nearest first, up to about `edges_max` edges. Locks
     without waiters are omitted, except for `key` itself and the locks that `owner` holds."""
     builder = GraphBuilder(tables, edges_max, prefixes)
@@ -46,9 +77,9 @@ def around(tables: LockTables, key: str, owner: str, edges_max: int, prefixes: t
         for near in builder.locks_of(reached, all_held=reached == owner):
             if builder.is_full:
                 builder.left_out = True
-                return builder.answer()
+                return builder.result()
             pending.extend(builder.add(near, reached))
-    return builder.answer()
+    return builder.result()
 
 
 class GraphBuilder:
@@ -58,10 +89,10 @@ class GraphBuilder:
         self._prefixes = prefixes
         self._tables = tables
         self._edges_max = edges_max
-        self._locks: dict[str, Answer] = {}
+        self._locks: dict[str, NodeRow] = {}
         #: The owner nodes by name, in the order in which they were found.
-        self._owners: dict[str, Answer] = {}
-        self._edges: list[Answer] = []
+        self._owners: dict[str, NodeRow] = {}
+        self._edges: list[EdgeRow] = []
         self._visited = 0
         #: True if the result omits something that is connected to an added lock or owner.
         self.left_out = False
@@ -70,7 +101,7 @@ class GraphBuilder:
     def is_full(self) -> bool:
         return len(self._edges) >= self._edges_max or self._visited >= VISITED_MAX
 
-    def answer(self, following: str | None = None) -> Answer:
+    def result(self, following: str | None = None) -> GraphResult:
         nodes = [*self._locks.values(), *self._owners.values()]
         return {"ok": True, "nodes": nodes, "edges": self._edges, "left_out": self.left_out, "next": following}
 
@@ -142,16 +173,19 @@ def _holds(lock: Lock, reached_by: str) -> list[Hold]:
     return shown if own is None or own.token <= shown[-1].token else [*shown, own]
 
 
-def _hold_edge(hold: Hold) -> Answer:
-    return {
+def _hold_edge(hold: Hold) -> EdgeRow:
+    edge: EdgeRow = {
         "owner": hold.owner, "key": hold.key, "relation": "holds", "mode": MODES[hold.exclusive],
-        "token": hold.token, "expires_ms": hold.expires_ms, **queries.slots_of(hold),
+        "token": hold.token, "expires_ms": hold.expires_ms,
     }  # fmt: skip
+    queries.add_slots(edge, hold)
+    return edge
 
 
-def _wait_edge(position: int, waiter: Waiter) -> Answer:
-    return {
+def _wait_edge(position: int, waiter: Waiter) -> EdgeRow:
+    edge: EdgeRow = {
         "owner": waiter.owner, "key": waiter.key, "relation": "waits", "mode": MODES[waiter.exclusive],
         "place": position, "deadline_ms": max(listener.deadline_ms for listener in waiter.listeners),
-        **queries.slots_of(waiter),
     }  # fmt: skip
+    queries.add_slots(edge, waiter)
+    return edge

@@ -14,8 +14,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from .commands import Acquire
+from .results import ModeName
 
-MODES = {True: "exclusive", False: "shared"}
+MODES: dict[bool, ModeName] = {True: "exclusive", False: "shared"}
 #: The boot id of a `Listener` that is not a request. It only keeps its owner's place until its deadline.
 AWAY = "away"
 

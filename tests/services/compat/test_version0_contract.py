@@ -53,6 +53,7 @@ ADDED = {
     cache._Version0Lines: set(),
     idempotency.Version0Table: {"hand_over"},
     lock.Version0LockMachine: {"hand_over", "_already_waits"},
+    lock.Version0LockState: set(),
     lock.Version0Tables: set(),
     queue.Version0Capacity: set(),
     queue.Version0Queue: set(),
@@ -130,7 +131,7 @@ def converted_objects(group: str, machine: Any) -> Iterator[tuple[Conversion, An
     inner = machine.inner
     yield idempotency.TABLE, machine.idempotency
     if group == "lock":
-        yield from ((lock.MACHINE, inner), (lock.TABLES, inner._tables))
+        yield from ((lock.MACHINE, inner), (lock.STATE, inner.state), (lock.TABLES, inner.state.tables))
     elif group == "cache":
         yield from ((cache.MACHINE, inner), (cache.STORE, inner.store), (cache.LINES, inner.store.lines))
     else:
@@ -173,7 +174,7 @@ def test_version_0_changes_no_attribute_that_the_upgrade_leaves_behind(group: st
             continue
         for conversion, instance in converted_objects(group, replay.machine):
             unused = {name: contents_of(getattr(instance, name)) for name in conversion.unused}
-            # `_again` belongs only to version 0, and `hand_over` cancels its requests.
-            named = {*conversion.moved, *conversion.replaced, *conversion.unused, "_again"}
+            # `again` belongs only to version 0, and `hand_over` cancels its requests.
+            named = {*conversion.moved, *conversion.replaced, *conversion.unused, "again"}
             assert initial[conversion] == unused, f"entry {index}"
             assert set() == attributes_of(instance) - named, f"entry {index}"

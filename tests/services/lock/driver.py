@@ -4,7 +4,7 @@ from itertools import count
 
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
+from mufakat_server.services.lock.replicated.outcomes import OUTCOME_TOPIC, WaitOutcome
 from tests.helpers import eventually
 from tests.services.cluster import Cluster
 from tests.services.log import Log, MachineLog

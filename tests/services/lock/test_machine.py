@@ -9,8 +9,7 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
-from mufakat_server.services.lock.replicated import machine as machine_module
-from mufakat_server.services.lock.replicated import wait_lists
+from mufakat_server.services.lock.replicated import cancelling, wait_lists
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
@@ -101,7 +100,7 @@ class TestWaiting:
 
     def test_one_entry_drops_a_bounded_number_of_waiters(self, driver, monkeypatch):
         """Every replica drops the oldest waiters first. The result reports whether more remain."""
-        monkeypatch.setattr(machine_module, "DROPPED_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr(cancelling, "DROPPED_PER_ENTRY_MAX", 2)
         driver.acquire("a")
         driver.wait("stays", node="node2", boot="new")
         for owner in ("b", "c", "d"):

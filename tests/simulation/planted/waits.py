@@ -4,11 +4,13 @@ from tests.simulation.planted import Bug
 
 _WAITING = "services.lock.local.waiting:LockWaits"
 _MACHINE = "services.lock.replicated.machine:LockMachine"
+_CANCELLING = "services.lock.replicated.cancelling"
 _WITHDRAWALS = "services.base.replicated.cancellations:Cancellations"
 
 _IS_HELD = """\
-        if hold is None or self._tables.has_expired(hold):
-            return {**_not_held(), "token": stored.get("token", 0)}
+    if hold is None or state.tables.has_expired(hold):
+        ended: RenewResult = {"ok": False, "reason": "not_held", "token": stored.get("token", 0)}
+        return ended
 """
 
 BUGS = (
@@ -20,21 +22,21 @@ BUGS = (
         group="lock",
         symptom="a lock with two holders by the documented retry",
         also=(
-            (f"{_MACHINE}._repeat", _IS_HELD, "        if hold is None:\n            return stored\n"),
+            ("services.lock.replicated.retries:repeat", _IS_HELD, "    if hold is None:\n        return stored\n"),
         ),
     ),
     Bug(
         "hold_goes_with_the_first_request",
-        f"{_MACHINE}._undo",
-        "        if unheard:\n",
-        "        if False:\n",
+        f"{_CANCELLING}:_undo",
+        "    if unheard:\n",
+        "    if False:\n",
         group="lock",
         symptom="a client that was told ok loses the lock",
     ),
     Bug(
         "hold_is_never_taken_back",
-        f"{_MACHINE}._undo",
-        "        self._tables.remove_hold(hold)\n",
+        f"{_CANCELLING}:_undo",
+        "    tables.remove_hold(hold)\n",
         "",
         group="lock",
         symptom="a lock that no client knows stays for ever",
@@ -91,7 +93,7 @@ BUGS = (
     Bug(
         "each_request_has_a_place_of_its_own",
         f"{_MACHINE}._wait",
-        "waiter = self._live_waiter(context, command.key, command.owner)",
+        "waiter = live_waiter(self.state, context, command.key, command.owner)",
         "waiter = None",
         group="lock",
         symptom="a deadlock that the machine does not see",
@@ -106,7 +108,7 @@ BUGS = (
     ),
     Bug(
         "no_request_passes",
-        "services.lock.replicated.waiters:Waiters._resolve_cycle",
+        "services.lock.replicated.waiters:_resolve_cycle",
         "if order is None:",
         "if True:",
         group="lock",
@@ -114,7 +116,7 @@ BUGS = (
     ),
     Bug(
         "who_waits_does_it_again",
-        "services.lock.replicated.wait_lists:WaitLists._drop_done",
+        "services.lock.replicated.wait_lists:_drop_done",
         "if waiter.period in periods]",
         "if False]",
         group="lock",
@@ -122,13 +124,13 @@ BUGS = (
     ),
     Bug(
         "who_waits_for_several_has_what_is_free",
-        "services.lock.replicated.multi_lock:MultiLock._wait_for_all",
-        "        return self._add_waiter(context, asked)\n",
-        "        answer = self._add_waiter(context, asked)\n"
-        "        for each in asked.per_key() if answer.get('waiting') else ():\n"
-        "            if self._tables.locks[each.key].first is None:\n"
-        "                self._tables.add_hold(each, asked.id, ())\n"
-        "        return answer\n",
+        "services.lock.replicated.multi_lock:_wait_for_all",
+        "    return add_waiter(state, context, asked)\n",
+        "    result = add_waiter(state, context, asked)\n"
+        "    for each in asked.per_key() if result.get('waiting') else ():\n"
+        "        if state.tables.locks[each.key].first is None:\n"
+        "            state.tables.add_hold(each, asked.id, ())\n"
+        "    return result\n",
         group="lock",
         symptom="a part of the locks that are asked for together is held",
     ),
@@ -174,7 +176,7 @@ BUGS = (
     ),
     Bug(
         "only_the_first_request_knows_of_a_grant",
-        "services.lock.replicated.wait_lists:WaitLists._grant",
+        "services.lock.replicated.state:LockState.grant",
         "tuple(listener.id for listener in waiter.listeners)",
         "(waiter.listeners[0].id,)",
         group="lock",
