@@ -43,7 +43,7 @@ from .local.recent_deadlocks import Deadlocks, visible_steps
 from .local.waiting import LockWaits
 from .local.watching import LockWatches
 from .replicated.commands import Acquire, Release, Renew
-from .replicated.machine import LockMachine
+from .replicated.machine import OTHER_PERIOD, OTHER_SLOTS, LockMachine
 from .replicated.results import AcquireResult, GrantRow
 
 _LIMIT_DETAILS = {
@@ -55,6 +55,14 @@ _LIMIT_DETAILS = {
     "wait_graph_max": "The wait-for graph is too large to check this request for a deadlock. Try again later.",
     "bytes_max": "Locks and wait lists have reached their memory limit. Release some locks first.",
     "period_bytes_max": "Too many keys have a `period` that is marked as done. Use `period` on fewer keys.",
+}
+#: Replaces texts that the state machine cannot change, because they are part of stored results.
+_CLEARER_DETAILS = {
+    OTHER_PERIOD: "You already hold this lock, but not for this `period`. Release it before you acquire it again.",
+    OTHER_SLOTS: (
+        "You already hold this lock with a different `slots` or a smaller `take`. "
+        "Release it before you acquire it again."
+    ),
 }
 
 _EXAMPLE = {"key": "A", "client_id": "client1"}
@@ -141,11 +149,13 @@ def _as_result_of_many(result: AcquireResult, key: str) -> AcquireResult:
 
 
 def _failed(call: Call, result: AcquireResult) -> AcquireResult:
-    """Counts a failed acquire. If a limit caused the failure, adds advice for the client to the result."""
+    """Counts a failed acquire. Returns the result with the advice and the cycle that the client should see."""
     call.context.metrics.served.locks_failed += 1
     if result["reason"] == "deadlock":
         call.context.metrics.lock_deadlocks_total.add()
         return {**result, "cycle": visible_steps(result["cycle"], call.prefixes)}
+    if result.get("detail") in _CLEARER_DETAILS:
+        return {**result, "detail": _CLEARER_DETAILS[result["detail"]]}
     return {**result, "detail": _LIMIT_DETAILS[result["limit"]]} if "limit" in result else result
 
 

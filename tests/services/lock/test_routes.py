@@ -56,6 +56,22 @@ class TestErrors:
         assert cluster.log.index == 0
 
     @pytest.mark.parametrize(
+        ("held", "asked", "cause"),
+        [
+            ({"period": "a"}, {"period": "b"}, "not for this `period`"),
+            ({"slots": 3}, {"slots": 3, "take": 2}, "a smaller `take`"),
+        ],
+    )
+    async def test_conflict_with_own_hold_names_the_cause(self, cluster, held, asked, cause):
+        cluster.log.apply(RaiseVersion(KNOWN))
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "c", **held})
+
+        answer = await cluster.post("/lock/acquire", {"key": "k", "client_id": "c", **asked})
+
+        assert answer["reason"] == "locked"
+        assert cause in answer["detail"]
+
+    @pytest.mark.parametrize(
         ("query", "named"),
         [
             ("status", "key"),
