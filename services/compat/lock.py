@@ -14,7 +14,7 @@ from sys import maxsize
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.lock.replicated.commands import Acquire, CancelWait, DropWaiters
 from mufakat_server.services.lock.replicated.deadlock_detection import Search
 from mufakat_server.services.lock.replicated.machine import LockMachine
@@ -134,12 +134,15 @@ class Version0LockMachine(LockMachine):
         stored.pop("more", None)
         return stored
 
-    def repeat(self, context: ApplyContext, command: Any, stored: StoredResult) -> CommandResult:
+    def repeat(self, context: ApplyContext, command: Command, stored: StoredResult) -> CommandResult:
         """Returns the stored result. If the original request still waits, the retry gets its outcome, too."""
         waiter = stored.pop("waiter", None)
+        # The caller detects a reused key only afterwards, so `command` may be of another kind than the original.
+        if waiter is None or not isinstance(command, Acquire):
+            return with_later_fields(stored)
         if waiter in self._tables.waiters:
             self.state.again.setdefault(waiter, []).append(command.waiter)
-        elif waiter is not None:
+        else:
             event = WaitOutcome(command.waiter, command.key, command.owner, cancelled())
             context.events.append((OUTCOME_TOPIC, event))
         return with_later_fields(stored)

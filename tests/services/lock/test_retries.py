@@ -4,8 +4,10 @@ from typing import Any
 
 import pytest
 
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.lock.replicated.commands import Acquire, CancelWait, Release
 from tests.services.lock.driver import LockLog
+from tests.services.log import Log
 
 K, K2 = "K", "K2"
 
@@ -119,3 +121,11 @@ def test_retry_reports_the_remaining_ttl():
     log.time_ms += 3_000
 
     assert log(*ask_at_once())["expires_ms"] - log.time_ms == 5_000
+
+
+def test_version_0_rejects_a_release_with_the_key_of_a_waiting_request():
+    log = Log("lock", VERSION_0)
+    log(Acquire("k", "a"))
+    log(Acquire("k", "b", wait_ms=1_000, waiter="w"), K)
+
+    assert log(Release("k", "a"), K) == {"ok": False, "reason": "idempotency_key_reused"}
