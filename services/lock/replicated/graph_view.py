@@ -113,7 +113,8 @@ class GraphBuilder:
         keys: Iterable[str] = (tables.holds[token].key for token in held)
         if not all_held and len(held) > len(tables.contended):
             keys = tables.contended
-        for key in chain(tables.waits.get(owner, ()), keys):
+        wanted = (waiter.key for waiter in tables.waits.get(owner, {}).values())
+        for key in chain(wanted, keys):
             if self._visited >= VISITED_MAX:
                 self.left_out = True
                 return
