@@ -86,15 +86,16 @@ class Version0LockState(LockState):
         #: This map is not replicated state. Only the node to which the client is connected needs it.
         self.again: dict[str, list[str]] = {}
 
-    def grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
-        hold = super().grant(context, waiter)
+    def grant(self, context: ApplyContext, waiter: Waiter) -> None:
+        super().grant(context, waiter)
+        hold = self.tables.locks[waiter.key].hold_of(waiter.owner)
+        assert hold is not None, "version 0 has no periods, so a grant never fails"
         # Also grant the owner's other requests for this key. They are retries after a lost response.
         for again in list(self.tables.waits.get(waiter.owner, {}).values()):
             if again.key == waiter.key and (hold.exclusive or not again.exclusive):
                 self.tables.remove_waiter(again)
                 hold = refresh(self.tables, context, hold, again.ttl_ms)
                 self.notify(context, again, again.listeners, granted(hold))
-        return hold
 
     def notify(
         self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], result: AcquireResult

@@ -8,6 +8,7 @@ from mufakat_server.services.base.replicated.limits import Limits
 
 from .limits import LIMITS
 from .outcomes import OUTCOME_TOPIC, WaitOutcome, full, granted
+from .queries import refusal_of
 from .records import Hold, Listener, Waiter
 from .results import AcquireResult
 from .tables import LockTables
@@ -26,13 +27,33 @@ class LockState:
         """Returns the rejection of a request that would exceed the limit with this name."""
         return full(reason, limit, self.limit[limit])
 
-    def grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
-        self.tables.remove_waiter(waiter)
+    def grant(self, context: ApplyContext, waiter: Waiter) -> None:
+        lock = self.tables.remove_waiter(waiter)
         unheard = tuple(listener.id for listener in waiter.listeners)
-        hold = self.tables.add_hold(waiter, waiter.id, unheard)
+        hold = lock.hold_of(waiter.owner)
+        if hold is not None and not self.tables.has_expired(hold):
+            result = self._share(hold, waiter, unheard)
+        else:
+            if hold is not None:
+                self.tables.remove_hold(hold)
+            result = granted(self.tables.add_hold(waiter, waiter.id, unheard))
         context.steps += 1
-        self.notify(context, waiter, waiter.listeners, granted(hold))
-        return hold
+        self.notify(context, waiter, waiter.listeners, result)
+
+    def _share(self, hold: Hold, waiter: Waiter, requests: tuple[str, ...]) -> AcquireResult:
+        """Returns the result for a shared waiter whose owner already has the lock. A later request of that owner
+        has passed the waiter while the step limit delayed it (`wait_lists.is_waited_for`). The hold keeps its expiry,
+        on which that request relies."""
+        if hold.period != waiter.period:
+            return refusal_of(self.tables, "locked", waiter.key)
+        if waiter.value and not hold.value:
+            hold = self.tables.change_value(hold, waiter.value)
+        if hold.unheard:
+            # The hold may end only if the clients of all its requests have disconnected.
+            unheard = tuple(dict.fromkeys((*hold.unheard, *requests)))
+            unheard = unheard if len(unheard) <= self.limit["listeners_max"] else ()
+            hold = self.tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
+        return granted(hold)
 
     def notify(
         self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], result: AcquireResult

@@ -215,6 +215,42 @@ class TestWorkPerEntry:
         assert driver.acquire("late", "S")["ok"]
         assert driver.acquire("writer")["reason"] == "locked"
 
+    def test_owner_that_passes_its_own_delayed_waiter_holds_the_lock_once(self, driver, monkeypatch):
+        """Both requests get one token, and the hold ends only if both are cancelled."""
+        second = self.pass_own_waiter(driver, monkeypatch, wait_ms=60_000, waiter="second", ttl_ms=9_000)
+        self.grant_the_rest(driver)
+
+        assert driver.told() == {"last": second}
+        assert driver.cancel("last", "second")["cancelled"] is None
+        assert driver.cancel("last", "last")["cancelled"] == "granted"
+
+    def test_delayed_waiter_gets_a_new_hold_if_that_of_its_owner_has_expired(self, driver, monkeypatch):
+        second = self.pass_own_waiter(driver, monkeypatch, ttl_ms=1)
+        self.grant_the_rest(driver, after_ms=1)
+
+        assert driver.told()["last"]["token"] > second["token"]
+        assert driver.held_by("last") == ["k"]
+
+    def test_delayed_waiter_does_not_share_a_hold_of_another_period(self, driver, monkeypatch):
+        self.pass_own_waiter(driver, monkeypatch, period="today")
+        self.grant_the_rest(driver)
+
+        assert driver.told()["last"]["reason"] == "locked"
+
+    def pass_own_waiter(self, driver, monkeypatch, **request):
+        monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1)
+        driver.acquire("holder")
+        for owner in ("a", "b", "c", "last"):
+            driver.wait(owner, "S")
+        driver.release("holder")
+        second = driver.acquire("last", "S", **request)
+        assert second["ok"] and "last" in driver.line()
+        return second
+
+    def grant_the_rest(self, driver, after_ms=0):
+        while driver.line():
+            driver.advance(after_ms)
+
     def test_dropping_the_waiters_of_a_done_period_leaves_no_state(self, driver):
         """A replica restored from a snapshot would not have the leftover state, so the replicas would differ."""
         driver.acquire("holder", period="today")

@@ -214,6 +214,31 @@ def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
     assert split > 0
 
 
+@seeds(4, nightly=16)
+def test_commands_may_arrive_while_waiters_are_left_over(seed, monkeypatch):
+    """With one step per entry, requests pass waiters that are only delayed. Every request still gets one outcome."""
+    monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1)
+    choose, driver = random.Random(seed), Driver()
+    waiting, told = [], []
+    for turn in range(20):
+        driver.acquire("writer")
+        for number in range(16):
+            if number == 8:
+                driver.release("writer")
+                told += driver.told()
+            owner, id, period = choose.choice("abcdefgh"), f"{turn}-{number}", choose.choice(["", "", "", "today"])
+            ttl_ms = choose.choice([1, 50])
+            result = driver.acquire(owner, "S", wait_ms=100, waiter=id, ttl_ms=ttl_ms, period=period)
+            waiting += [id] if "waiting" in result else []
+            told += driver.told()
+            driver.time_ms += choose.choice([0, 0, 1])
+            assert everything(copied(driver.machine)) == everything(driver.machine)
+        while driver.machine.next_due_ms() is not None:
+            told += [outcome.waiter for _, outcome in driver.advance(10)]
+
+    assert waiting and [id for id in waiting if told.count(id) != 1] == []
+
+
 def settle(driver: Driver) -> int:
     """Applies entries until nothing is due and returns their number."""
     count = 0
