@@ -10,6 +10,7 @@ MAMBA ?= micromamba
 
 VENV := .venv
 BIN := $(VENV)/bin
+LOCKS := release/requirements
 # Stamp files of the installations. They are rebuilt when the dependencies change.
 RUN := $(VENV)/.installed-run
 TEST := $(VENV)/.installed-test
@@ -290,14 +291,14 @@ release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS
 	@docker/with-engine.sh $(BIN)/python -m release --tests "$(or $(TESTS),run)" "$(VERSION)"
 
 lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRADE=package also upgrades
-	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file requirements/dev.txt \
+	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file $(LOCKS)/dev.txt \
 		$(if $(UPGRADE),$(if $(filter all,$(UPGRADE)),--upgrade,--upgrade-package $(UPGRADE)))
-	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --constraint requirements/dev.txt \
-		--no-annotate --output-file requirements/run.txt --upgrade
-	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra test --constraint requirements/dev.txt \
-		--no-annotate --output-file requirements/test.txt --upgrade
-	@$(COMPILE) pyproject.toml --extra bench --constraint requirements/dev.txt --no-annotate \
-		--output-file requirements/bench.txt $(if $(UPGRADE),--upgrade)
+	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --constraint $(LOCKS)/dev.txt \
+		--no-annotate --output-file $(LOCKS)/run.txt --upgrade
+	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra test --constraint $(LOCKS)/dev.txt \
+		--no-annotate --output-file $(LOCKS)/test.txt --upgrade
+	@$(COMPILE) pyproject.toml --extra bench --constraint $(LOCKS)/dev.txt --no-annotate \
+		--output-file $(LOCKS)/bench.txt $(if $(UPGRADE),--upgrade)
 
 # Installations
 
@@ -313,34 +314,34 @@ $(BIN)/python:
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); \
 		echo "$(PYTHON) cannot make a virtual environment. On Debian: apt-get install python3-venv."; exit 1; }
 
-$(RUN): pyproject.toml clients/python/pyproject.toml requirements/run.txt | $(BIN)/python
+$(RUN): pyproject.toml clients/python/pyproject.toml $(LOCKS)/run.txt | $(BIN)/python
 	@echo "Installing the runtime dependencies."
-	@$(INSTALL_LOCKED) requirements/run.txt || $(NOT_INSTALLED)
+	@$(INSTALL_LOCKED) $(LOCKS)/run.txt || $(NOT_INSTALLED)
 	@$(INSTALL_OURS)
 	@touch $@
 
 # Most files of the test tools are never imported, so pip does not compile them.
-$(TEST): pyproject.toml clients/python/pyproject.toml requirements/test.txt | $(BIN)/python
+$(TEST): pyproject.toml clients/python/pyproject.toml $(LOCKS)/test.txt | $(BIN)/python
 	@echo "Installing the runtime and test dependencies."
-	@$(INSTALL_LOCKED) requirements/test.txt --no-compile || $(NOT_INSTALLED)
+	@$(INSTALL_LOCKED) $(LOCKS)/test.txt --no-compile || $(NOT_INSTALLED)
 	@$(INSTALL_OURS)
 	@touch $(RUN) $@
 
-$(DEV): pyproject.toml clients/python/pyproject.toml requirements/dev.txt | $(BIN)/python
+$(DEV): pyproject.toml clients/python/pyproject.toml $(LOCKS)/dev.txt | $(BIN)/python
 	@echo "Installing the dependencies for development."
-	@$(INSTALL_LOCKED) requirements/dev.txt --no-compile || $(NOT_INSTALLED)
+	@$(INSTALL_LOCKED) $(LOCKS)/dev.txt --no-compile || $(NOT_INSTALLED)
 	@$(INSTALL_OURS)
 	@touch $(RUN) $(TEST) $@
 
-$(BENCH): requirements/bench.txt $(DEV)
+$(BENCH): $(LOCKS)/bench.txt $(DEV)
 	@echo "Installing Locust."
-	@$(INSTALL_LOCKED) requirements/bench.txt || $(NOT_INSTALLED)
+	@$(INSTALL_LOCKED) $(LOCKS)/bench.txt || $(NOT_INSTALLED)
 	@touch $@
 
-$(WHEELS): requirements/run.txt | $(BIN)/python
+$(WHEELS): $(LOCKS)/run.txt | $(BIN)/python
 	@echo "Fetching the packages for the image."
 	@rm -f docker/wheels/*.whl $@
 	@for version in 3.11 3.13; do \
-		$(DOWNLOAD) $$version --only-binary :all: --require-hashes --requirement requirements/run.txt || $(NOT_INSTALLED); \
+		$(DOWNLOAD) $$version --only-binary :all: --require-hashes --requirement $(LOCKS)/run.txt || $(NOT_INSTALLED); \
 	done
 	@printf '[global]\nno-index = true\nfind-links = /src/docker/wheels\n' > $@

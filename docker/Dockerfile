@@ -17,8 +17,8 @@ RUN python3 -m venv /opt/mufakat
 # include the build tools for our packages, so the second step downloads nothing. If the build cannot reach PyPI,
 # `make base-image` puts the wheels into docker/wheels.
 COPY docker/wheels /src/docker/wheels/
-COPY requirements/run.txt /src/requirements/
-RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/requirements/run.txt
+COPY release/requirements/run.txt /src/release/requirements/
+RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/release/requirements/run.txt
 
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \

@@ -62,7 +62,7 @@ def build(project: Project, source: Path, version: str, folder: Path) -> tuple[P
 
 def download_dependencies(source: Path, folder: Path) -> None:
     """Downloads the locked runtime dependencies and build tools into `folder`."""
-    locked = ("--only-binary", ":all:", "--require-hashes", "--requirement", "requirements/run.txt")
+    locked = ("--only-binary", ":all:", "--require-hashes", "--requirement", "release/requirements/run.txt")
     run(*PIP, "download", *locked, "--dest", folder, cwd=source)
 
 

@@ -90,7 +90,7 @@ print(*sorted(module.__name__ for name, module in sys.modules.items() if name.pa
 
 @pytest.fixture(scope="module")
 def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    sources = (*FILES, *OURS, PACKAGE, LIBRARY.folder, "server_wheel.py", "MANIFEST.in", "requirements")
+    sources = (*FILES, *OURS, PACKAGE, LIBRARY.folder, "server_wheel.py", "MANIFEST.in", "release")
     return make_clone(tmp_path_factory.mktemp("clone"), *sources)
 
 
@@ -122,7 +122,8 @@ def make_application(folder: Path) -> Path:
 def install(folder: Path, *packages: str | Path, by: str = "uv", is_locked: bool = True) -> Path:
     """Creates a virtual environment. It gets the locked versions, so that third-party releases do not break tests."""
     run(sys.executable, "-m", "venv", "--without-pip", folder, cwd=ROOT)
-    pinned = re.findall(r"^[\w.-]+==[^\\\n]+", (ROOT / "requirements" / "dev.txt").read_text("utf-8"), re.MULTILINE)
+    locked = (ROOT / "release" / "requirements" / "dev.txt").read_text("utf-8")
+    pinned = re.findall(r"^[\w.-]+==[^\\\n]+", locked, re.MULTILINE)
     (folder / "pinned.txt").write_text("\n".join(pinned if is_locked else ()))
     python = ("--python", folder / "bin" / "python")
     command = (TOOLS / "uv", "pip", "install", *python) if by == "uv" else (TOOLS / "pip", *python, "install")

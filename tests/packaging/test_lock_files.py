@@ -44,7 +44,7 @@ def unfolded(text: str) -> Iterator[str]:
 def locked(name: str) -> dict[Requirement, list[str]]:
     """Returns the requirements of a lock file with their hashes. pip rejects the file if one package has no hash."""
     found = {}
-    for line in unfolded((ROOT / "requirements" / name).read_text("utf-8")):
+    for line in unfolded((ROOT / "release" / "requirements" / name).read_text("utf-8")):
         text, *hashes = re.split(r"\s+--hash=", line)
         requirement = Requirement(text)
         assert hashes and [each.operator for each in requirement.specifier] == ["=="], text
@@ -112,7 +112,7 @@ def test_all_lock_files_allow_the_same_files_of_a_package():
 
 #: The allowed arguments of `pip install` and `pip download`, without the output and destination flags.
 #: Third-party packages must come from a lock file. This project's packages must install without downloads.
-LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?requirements/(\w+)\.txt")
+LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?release/requirements/(\w+)\.txt")
 OURS = re.compile(r"--no-index --no-deps --no-build-isolation (--editable clients/python --editable \.|/src)")
 HARMLESS_FLAGS = (
     "--quiet --disable-pip-version-check ", "--dest docker/wheels --python-version $$version ", " --no-compile",

@@ -8,7 +8,7 @@ runs:
       with:
         python-version: "3.11"
         cache: pip
-        cache-dependency-path: requirements/*.txt
+        cache-dependency-path: release/requirements/*.txt
 
     # The tests run as root, but pip uses its cache only for the user who owns it.
     - name: Install the locked packages
