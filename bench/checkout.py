@@ -8,7 +8,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parents[1]
 _BASE = HERE / "build" / "base"
-_PACKAGES = Path("requirements", "run.txt")
+_PACKAGES = Path("release", "requirements", "run.txt")
 
 
 def programs(checkout: Path) -> Path:
@@ -28,7 +28,7 @@ def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
     """Yields a temporary worktree of `commit`.
 
     The worktree gets its own virtual environment if `python` is given, if its requirements differ from ours, or if it
-    has the old layout without `mufakat_server`. Our `mufakat` script imports that package, so it would run our code.
+    has an older layout. The oldest layout lacks `mufakat_server`, so our `mufakat` script would run our code.
 
     Raises: subprocess.CalledProcessError: The commit is unknown, or the packages cannot be installed.
     """
@@ -38,7 +38,7 @@ def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
         subprocess.run(remove, check=True)
     subprocess.run((*git, "add", "--quiet", "--detach", str(_BASE), commit), check=True)
     try:
-        has_other_layout = not (_BASE / "mufakat_server").is_dir()
+        has_other_layout = not (_BASE / _PACKAGES).is_file()
         if python or has_other_layout or (_BASE / _PACKAGES).read_bytes() != (HERE / _PACKAGES).read_bytes():
             chosen = (f"PYTHON={python}",) if python else ()
             subprocess.run(("make", "-C", str(_BASE), *chosen, ".venv/.installed-dev"), check=True)
