@@ -20,9 +20,11 @@ COPY docker/wheels /src/docker/wheels/
 COPY release/requirements/run.txt /src/release/requirements/
 RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/release/requirements/run.txt
 
+# A node does not need the build tools. The `venv` of Python 3.11 also installs setuptools.
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \
-    && /opt/mufakat/bin/pip uninstall --quiet --yes setuptools pip
+    && /opt/mufakat/bin/pip uninstall --quiet --yes \
+        hatchling packaging pathspec pluggy tomlkit trove-classifiers setuptools pip
 
 
 FROM ${MUFAKAT_BASE_IMAGE}

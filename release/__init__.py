@@ -9,4 +9,10 @@
     licences        the list of dependencies
     report          progress, checksums and the summary
     commands        runs other programs, and stops them after an interruption
+
+Installations use the rest of this folder:
+
+    requirements/       the lock files
+    build_hook          adds the `.pth` file to the server's wheel
+    editable_finder     finds the clone for an editable installation
 """

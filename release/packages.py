@@ -22,24 +22,17 @@ class Project:
     name: str
     #: Its folder in the repository.
     folder: str
-    #: The module that builds it (PEP 517).
-    backend: str
     #: For each folder of the repository that the wheel must contain, its path in the wheel.
     contents: Mapping[str, str]
 
 
+SERVER_PACKAGES = ("common", "raft", "services")
 _LIBRARY_PACKAGES = ("mufakat", "mufakat_cli")
-LIBRARY = Project(
-    "mufakat",
-    "clients/python",
-    "setuptools.build_meta",
-    {f"clients/python/{name}": name for name in _LIBRARY_PACKAGES},
-)
+LIBRARY = Project("mufakat", "clients/python", {f"clients/python/{name}": name for name in _LIBRARY_PACKAGES})
 SERVER = Project(
     "mufakat_server",
     ".",
-    "server_wheel",
-    {name: f"mufakat_server/{name}" for name in ("common", "raft", "services")}
+    {name: f"mufakat_server/{name}" for name in SERVER_PACKAGES}
     | {f"clients/python/{name}": f"mufakat_server/shared/{name}" for name in _LIBRARY_PACKAGES},
 )
 
@@ -51,7 +44,7 @@ def build(project: Project, source: Path, version: str, folder: Path) -> tuple[P
     """
     archive = folder / f"{project.name}-{version}.tar.gz"
     wheel = folder / f"{project.name}-{version}-py3-none-any.whl"
-    program = f"import sys, {project.backend} as backend; backend.build_sdist(sys.argv[1])"
+    program = "import sys, hatchling.build; hatchling.build.build_sdist(sys.argv[1])"
     run(sys.executable, "-c", program, folder, cwd=source / project.folder)
     _require(archive)
     run(*PIP, "wheel", *OFFLINE, "--no-deps", "--no-build-isolation", "--wheel-dir", folder, archive, cwd=folder)
@@ -91,6 +84,6 @@ def _check_contents(project: Project, source: Path, wheel: Path) -> None:
     ]
     if wrong:
         raise ReleaseError(
-            f"These files are missing or different in {wheel.name}: {', '.join(wrong)}. A new suffix must be listed "
-            "under `package-data` in pyproject.toml."
+            f"These files are missing or different in {wheel.name}: {', '.join(wrong)}. The build leaves out hidden "
+            "files and those that match .gitignore; see `tool.hatch.build` in pyproject.toml."
         )

@@ -4,11 +4,12 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
 
-import server_wheel
+from release.packages import SERVER_PACKAGES
 from tests.simulation.planted import load_bugs
 
 ROOT = Path(__file__).parent.parent
@@ -59,8 +60,19 @@ def test_dockerignore_includes_all_sources_of_the_server():
     """The container engine receives only the files that .dockerignore allows."""
     given = re.findall(r"^!(.+?)/?$", (ROOT / ".dockerignore").read_text("utf-8"), re.MULTILINE)
 
-    needed = {"server_wheel.py", *server_wheel.FILES, *server_wheel.OURS, server_wheel.LIBRARY.as_posix()}
-    assert needed <= set(given)
+    wheel = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]["targets"]["wheel"]
+    needed = ("pyproject.toml", "README.md", "LICENSE", wheel["hooks"]["custom"]["path"], *wheel["only-include"])
+    assert [name for name in needed if not any(Path(name).is_relative_to(each) for each in given)] == []
+
+
+@needs_clone
+def test_the_root_has_at_most_16_visible_entries():
+    """A newcomer sees this list first. Files for building and releasing belong in release/."""
+    names = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
+
+    visible = {name.partition("/")[0] for name in names if not name.startswith(".")}
+
+    assert len(visible) <= 16, sorted(visible)
 
 
 def anchors_of(page: Path) -> set[str]:
@@ -113,7 +125,7 @@ def test_a_checkout_on_windows_has_the_same_files():
 
     others = [name for end, name in zip(ends, names, strict=True) if not re.match(PORTABLE_ENDS, end)]
     # These are links. Windows may check them out as text files, so no build may need them (tests/packaging).
-    assert others == [f"mufakat_server/{name}" for name in server_wheel.OURS]
+    assert others == [f"mufakat_server/{name}" for name in SERVER_PACKAGES]
     assert [name for name in names if forbidden.search(name) or len(name) > PATH_CHARACTERS_MAX] == []
     assert len({name.lower() for name in names}) == len(names)
 

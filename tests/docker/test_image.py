@@ -1,21 +1,36 @@
 """Tests the Docker image: its size, its labels, and that it contains no build leftovers."""
 
 import json
+import shutil
 import tomllib
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.tools.launcher.backends.docker_engine import call_docker
+from release.commands import run
+from tests.packaging.test_versions import ROOT, make_clone
 
 pytestmark = pytest.mark.docker
 
-PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 
 #: The maximum size that the image may add to its base image.
 ADDED_BYTES_MAX = 75_000_000
+
+#: Prints the installed packages with their dependencies, without those of extras.
+REQUIRES = r"""
+import importlib.metadata, json, re
+
+def normal(text):
+    return re.sub(r"[_.]", "-", re.match(r"[\w.-]+", text)[0].lower())
+
+print(json.dumps({
+    normal(each.name): [normal(text) for text in each.requires or () if "extra ==" not in text]
+    for each in importlib.metadata.distributions()
+}))
+"""
 
 
 def inspect(image: str) -> dict[str, Any]:
@@ -63,3 +78,26 @@ def test_image_contains_no_build_leftovers(built_image):
     left = call_docker("run", "--rm", "--network=none", built_image, "sh", "-c", look)
 
     assert left == ""
+
+
+def test_image_contains_no_build_tools(built_image):
+    """The Dockerfile removes them by name, so a new dependency of the build backend would stay."""
+    requires = json.loads(call_docker("run", "--rm", "--network=none", built_image, "python3", "-c", REQUIRES))
+
+    assert {"mufakat-server"} == set(requires).difference(*requires.values())
+
+
+def test_a_clone_without_symbolic_links_builds_the_image(base_image, tmp_path):
+    """On Windows, git checks out the links in `mufakat_server/` as text files."""
+    clone, name = tmp_path / "windows", "mufakat:without-links"
+    run("git", "clone", "--quiet", "--config", "core.symlinks=false", make_clone(tmp_path / "a"), clone, cwd=ROOT)
+    assert (clone / "mufakat_server" / "raft").is_file()
+    shutil.copytree(ROOT / "docker" / "wheels", clone / "docker" / "wheels", dirs_exist_ok=True)
+    options = ("--file=docker/Dockerfile", f"--build-arg=MUFAKAT_BASE_IMAGE={base_image}", f"--tag={name}")
+
+    run("docker", "build", *options, ".", cwd=clone)
+
+    try:
+        assert "--help" in call_docker("run", "--rm", "--network=none", name, "mufakat", "serve", "--help")
+    finally:
+        call_docker("image", "rm", name)

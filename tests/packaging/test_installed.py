@@ -1,13 +1,16 @@
 """Tests the installed packages, in an application that has its own packages named `common`, `raft` and `services`.
 
-The build moves the packages (`server_wheel.py`), so code that depends on a path can work in a clone and fail here.
+The build moves the packages (see pyproject.toml), so code that depends on a path can work in a clone and fail here.
 The tests build and check the packages with the code of `make release`.
 """
 
 import os
 import re
+import shutil
 import sys
 import sysconfig
+import tarfile
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from zipfile import ZipFile
@@ -25,15 +28,17 @@ from mufakat_server.services.tools.offline.restore import load_backup
 from release.cluster import Cluster, check_client, check_nodes, running_cluster
 from release.commands import ReleaseError, run
 from release.licences import installed as dependencies_in
-from release.packages import LIBRARY, SERVER, build
+from release.packages import LIBRARY, SERVER, SERVER_PACKAGES, build
 from release.steps import make_packages
-from server_wheel import FILES, OURS, PACKAGE
 from tests.packaging.test_versions import ROOT, make_clone, version_of
 from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
 from tests.sqs_clients.work import client_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
+PACKAGE = SERVER.name
+ROOT_FILES = ("pyproject.toml", "README.md", "LICENSE", ".gitignore")
+SOURCES = (*ROOT_FILES, "release", PACKAGE, *SERVER_PACKAGES, LIBRARY.folder)
 TOOLS = Path(sys.executable).parent
 #: Many CI servers put the working directory on the import path.
 HERE = {"PYTHONPATH": "."}
@@ -90,15 +95,28 @@ print(*sorted(module.__name__ for name, module in sys.modules.items() if name.pa
 
 @pytest.fixture(scope="module")
 def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    sources = (*FILES, *OURS, PACKAGE, LIBRARY.folder, "server_wheel.py", "MANIFEST.in", "release")
-    return make_clone(tmp_path_factory.mktemp("clone"), *sources)
+    return make_clone(tmp_path_factory.mktemp("clone"), *SOURCES)
 
 
 @pytest.fixture(scope="module")
-def wheels(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    """Returns the wheels of the server and the library. `build` checks their version and that no file is missing."""
-    folder = tmp_path_factory.mktemp("wheels")
-    return [build(project, clone, version_of(clone), folder)[0] for project in (SERVER, LIBRARY)]
+def built(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> list[tuple[Path, Path]]:
+    """Returns (wheel, archive) of the server and the library. `build` checks their version and their files."""
+    folder = tmp_path_factory.mktemp("built")
+    return [build(project, clone, version_of(clone), folder) for project in (SERVER, LIBRARY)]
+
+
+@pytest.fixture(scope="module")
+def wheels(built: list[tuple[Path, Path]]) -> list[Path]:
+    return [wheel for wheel, _ in built]
+
+
+def files_in(package: Path) -> list[str]:
+    """Returns the names of the files in a wheel or a source archive."""
+    if package.suffix == ".whl":
+        with ZipFile(package) as wheel:
+            return sorted(wheel.namelist())
+    with tarfile.open(package) as archive:
+        return sorted(archive.getnames())
 
 
 def test_a_clone_without_symbolic_links_builds_the_same_wheel(clone, wheels, tmp_path):
@@ -108,12 +126,53 @@ def test_a_clone_without_symbolic_links_builds_the_same_wheel(clone, wheels, tmp
 
     wheel, _ = build(SERVER, tmp_path / "windows", version_of(clone), tmp_path)
 
-    with ZipFile(wheel) as built, ZipFile(wheels[0]) as expected:
-        assert sorted(built.namelist()) == sorted(expected.namelist())
+    assert files_in(wheels[0]) == files_in(wheel)
+
+
+def test_the_wheel_of_the_server_puts_no_package_in_front_of_an_applications_own(wheels):
+    with ZipFile(wheels[0]) as wheel:
+        outside = [name for name in wheel.namelist() if not re.match(rf"{PACKAGE}(/|-.*\.dist-info/)", name)]
+        public = [name for name in wheel.namelist() if name.startswith(f"{PACKAGE}/shared/services/")]
+
+        assert [f"{PACKAGE}.pth"] == outside
+        assert b"mufakat_server/shared\n" == wheel.read(outside[0])
+        assert [f"{PACKAGE}/shared/services/world/world.py"] == public
+
+
+def test_data_secrets_and_leftovers_of_a_used_clone_get_into_no_package(clone, built, tmp_path):
+    """pip builds a wheel directly from a clone, and a release builds it from the archive."""
+    used = shutil.copytree(clone, tmp_path / "used", symlinks=True)
+    for folder in (".", "services", LIBRARY.folder, f"{LIBRARY.folder}/mufakat"):
+        for name in (".env", ".mufakat/cluster.json", "build/lib/old.py", "a.egg-info/a.txt", "__pycache__/a.pyc"):
+            (used / folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (used / folder / name).touch()
+    (used / "docker" / "wheels").mkdir(parents=True)
+    for name in ("docker/wheels/pip.conf", "notes.txt"):
+        (used / name).touch()
+
+    for project, expected in zip((SERVER, LIBRARY), built, strict=True):
+        wheel, archive = build(project, used, version_of(clone), tmp_path)
+        wheel.unlink()
+        run(TOOLS / "pip", "wheel", "--no-deps", "--no-build-isolation", used / project.folder, cwd=tmp_path)
+
+        assert [*map(files_in, expected)] == [files_in(wheel), files_in(archive)]
+
+
+@pytest.mark.nightly
+def test_the_oldest_allowed_build_backend_builds_the_same_packages(clone, built, tmp_path):
+    """`uv build` makes the archive, and then the wheel from it."""
+    for project, expected in zip((SERVER, LIBRARY), built, strict=True):
+        source = clone / project.folder
+        (backend,) = tomllib.loads((source / "pyproject.toml").read_text("utf-8"))["build-system"]["requires"]
+        (tmp_path / "oldest.txt").write_text(backend.replace(">=", "=="))
+
+        run(TOOLS / "uv", "build", "--build-constraint", "oldest.txt", "--out-dir", ".", source, cwd=tmp_path)
+
+        assert [*map(files_in, expected)] == [files_in(tmp_path / each.name) for each in expected]
 
 
 def make_application(folder: Path) -> Path:
-    for name in OURS:
+    for name in SERVER_PACKAGES:
         (folder / name).mkdir()
         (folder / name / "__init__.py").write_text("")
     return folder
@@ -155,13 +214,17 @@ def test_each_package_of_a_release_installs_and_works_alone(clone, tmp_path):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("way", ["pip from git", "uv from git", "uv with the oldest allowed dependencies"])
-def test_server_and_library_each_install_with_one_command(way, clone, wheels, tmp_path):
-    url, is_git = f"git+{clone.as_uri()}", way.endswith("git")
-    options = () if is_git else ("--resolution", "lowest-direct")
+@pytest.mark.parametrize(
+    "way", ["pip from git", "uv from git", "uv from archives", "uv with the oldest allowed dependencies"]
+)
+def test_server_and_library_each_install_with_one_command(way, clone, built, wheels, tmp_path):
+    """The previous test installs the wheels and the archives with pip."""
+    url, is_oldest = f"git+{clone.as_uri()}", "oldest" in way
+    options = ("--resolution", "lowest-direct") if is_oldest else ()
+    sources = {"git": (url, f"{url}#subdirectory={LIBRARY.folder}"), "archives": [archive for _, archive in built]}
     server, library = (
-        install(tmp_path / str(number), *options, package, by=way.split()[0], is_locked=is_git)
-        for number, package in enumerate((url, f"{url}#subdirectory={LIBRARY.folder}") if is_git else wheels)
+        install(tmp_path / str(number), *options, package, by=way.split()[0], is_locked=not is_oldest)
+        for number, package in enumerate(wheels if is_oldest else sources[way.split()[-1]])
     )
 
     with running_cluster([server / "bin" / "mufakat"], make_application(tmp_path), **HERE) as cluster:
@@ -178,6 +241,19 @@ def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
     assert "mufakat-server, version" in run(mufakat, "--version", cwd=tmp_path)
 
 
+def test_an_editable_installation_exposes_only_the_public_packages(clone, tmp_path):
+    """Without `__init__.py`, the application's `services` would lose against any `services` on Python's path."""
+    python = install(tmp_path / "venv", "--editable", clone) / "bin" / "python"
+    names = ("mufakat", "mufakat_cli", PACKAGE, "services", "common", "raft", "release", "tests", "docker", "docs")
+    program = f"from importlib.util import find_spec; print(*filter(find_spec, {names}))"
+    (tmp_path / "application" / "services").mkdir(parents=True)
+    (tmp_path / "application" / "services" / "billing.py").touch()
+
+    assert [*names[:4]] == run(python, "-c", program, cwd=tmp_path).split()
+    run(python, "-c", "from services.world.world import mufakat_world", cwd=tmp_path)
+    run(python, "-c", "import services.billing", cwd=tmp_path / "application")
+
+
 def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, library, both):
     check_nodes(cluster, clone, version_of(clone))
     check_client(cluster, library, version_of(clone))
@@ -186,7 +262,8 @@ def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, lib
 
 def test_modules_have_the_same_names_in_a_wheel_an_editable_install_and_a_clone(both, tmp_path):
     """The server must not import the application's `common`, `raft` and `services`."""
-    paths = (path.relative_to(ROOT).with_suffix("") for name in OURS for path in (ROOT / name).rglob("*.py"))
+    files = (path for name in SERVER_PACKAGES for path in (ROOT / name).rglob("*.py"))
+    paths = (path.relative_to(ROOT).with_suffix("") for path in files)
     names = (".".join((PACKAGE, *path.parts)) for path in paths if path.name != "__main__")
     modules = sorted([PACKAGE, *(name.removesuffix(".__init__") for name in names)])
     make_application(tmp_path)

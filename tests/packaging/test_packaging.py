@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_cli import MODULES
 from release.commands import run
-from server_wheel import LIBRARY, OURS
+from release.packages import LIBRARY, SERVER_PACKAGES
 
 ROOT = Path(__file__).parents[2]
 pytestmark = pytest.mark.long
@@ -29,8 +29,8 @@ for name in sys.argv[1:]:
 
 def test_the_packages_have_their_type_markers_and_the_licence():
     """Type checkers ignore the annotations of a package without the marker (PEP 561)."""
-    assert [package for package in OURS if not (ROOT / package / "py.typed").is_file()] == []
-    assert (ROOT / "LICENSE").read_bytes() == (ROOT / LIBRARY / "LICENSE").read_bytes()
+    assert [package for package in SERVER_PACKAGES if not (ROOT / package / "py.typed").is_file()] == []
+    assert (ROOT / "LICENSE").read_bytes() == (ROOT / LIBRARY.folder / "LICENSE").read_bytes()
 
 
 def test_server_commands_do_not_import_the_library(tmp_path):

@@ -7,7 +7,7 @@ A later commit has a higher version, so pip upgrades to it, and `mufakat status`
 commits. The scheme uses no git tags and no commit count, because a shallow clone lacks them.
 
 Code that runs from a clone reports the commit that is checked out now. An installed package reports the version
-that was built. Both setup.py files use this module. To build without git, pass the version in:
+that was built. Both pyproject.toml files use this module. To build without git, pass the version in:
 
     MUFAKAT_VERSION=$(python3 clients/python/mufakat_cli/version.py)
 """
