@@ -22,9 +22,11 @@ copyright = "the authors of Mufakat, under the Apache License 2.0"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 root_doc = "docs/index"
 include_patterns = [
-    "docs/*.md", "C*.md", "SECURITY.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md", "tests/scenarios/README.md",
+    "docs/*.md", "C*.md", ".github/SECURITY.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
+    "tests/scenarios/README.md",
 ]  # fmt: skip
-exclude_patterns = [".*", "build", "**/__pycache__"]
+# The first two patterns match the hidden folders except .github.
+exclude_patterns = [".[!g]*", ".git", "build", "**/__pycache__"]
 # Generate the same heading anchors as code hosts do.
 myst_heading_anchors = 4
 

@@ -14,7 +14,8 @@ from tests.simulation.planted import load_bugs
 
 ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]
+TOP_PAGES = [*sorted(path.name for path in ROOT.glob("*.md")), ".github/SECURITY.md"]
+PAGES = [*(ROOT / name for name in TOP_PAGES), *ROOT.glob("docs/*.md")]
 
 #: The help text of each make target.
 HELP = dict(re.findall(r"^([a-z-]+):.*?## (.+)$", MAKEFILE, re.MULTILINE))
@@ -91,7 +92,7 @@ def test_readme_links_resolve(page):
     assert [(target.name, anchor) for target, anchor in targets if anchor and anchor not in anchors_of(target)] == []
 
 
-@pytest.mark.parametrize("page", sorted(path.name for path in ROOT.glob("*.md")))
+@pytest.mark.parametrize("page", TOP_PAGES)
 def test_paths_in_top_level_pages_exist(page):
     text = (ROOT / page).read_text("utf-8")
     # build/ and dist/ contain generated files, which may not exist yet.
