@@ -23,6 +23,7 @@ from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.services.base.replicated.envelope import encode_command
@@ -54,10 +55,15 @@ def open_replica(directory: Path) -> RaftNode:
         config,
         machine=ReplicatedMachine(QueueMachine),
         storage=storage,
-        disk=DiskQueue(storage, on_fatal=on_fatal, on_full=lambda full: node.disk_full(full)),
+        disk=DiskQueue(storage, on_fatal=on_fatal, on_full=lambda full: node.disk_full(full), on_batch=float),
         recovered=recovered,
-        transport=SimpleNamespace(send=lambda message: False, flush=lambda: None, is_connected=lambda peer: False),
+        transport=SimpleNamespace(
+            send=lambda message: False, flush=lambda: None, is_connected=lambda peer: False,
+            known_by=lambda peer: None,
+        ),
         clock_ms=now_ms,
+        timing=UNTIMED,
+        attach=lambda node: ServiceHooks(count_waiting=lambda: 0),
         on_fatal=on_fatal,
     )
     return node

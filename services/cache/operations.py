@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.history import Rates
 from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
@@ -35,6 +36,7 @@ from .local.filling import FillCoordinator
 from .local.history import PrefixHistory
 from .local.invalidations import Invalidations
 from .local.lines import make_local_lines
+from .local.outages import Outages
 from .local.renewals import Renewals
 from .reading import find, read_many, read_one, read_rows
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
@@ -58,16 +60,22 @@ class CommitResult(ConditionalWriteResult):
     deleted: int
 
 
-def attach(context: NodeContext, node: Replica[CacheMachine]) -> None:
+def attach(context: NodeContext, node: Replica[CacheMachine]) -> ServiceHooks:
     """Sets up the node's local cache and the leader's tracking of invalidations. Runs before any entry is applied."""
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
     context.parts[WriteBatcher] = WriteBatcher(context)
     invalidations = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
-    node.withheld = invalidations
-    node.queries.answer = invalidations.answer
     _attach_parts(context, node, coherence)
     watch_evictions(context, node)
+    outages = context.parts[Outages] = Outages(context, node)
+    fills, renewals, changes = context.parts[FillCoordinator], context.parts[Renewals], context.parts[Changes]
+    return ServiceHooks(
+        count_waiting=lambda: fills.waiting + renewals.count + len(changes),
+        withheld=invalidations,
+        answer=invalidations.answer,
+        opening=outages,
+    )
 
 
 def _attach_parts(context: NodeContext, node: Replica[CacheMachine], coherence: Coherence) -> None:
@@ -76,8 +84,7 @@ def _attach_parts(context: NodeContext, node: Replica[CacheMachine], coherence: 
     asker = f"{context.node_id}:{context.boot}"
     fills = context.parts[FillCoordinator] = FillCoordinator(node, asker, context.background)
     changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
-    renewals = context.parts[Renewals] = Renewals(node, context.background)
-    node.count_waiting = lambda: fills.waiting + renewals.count + len(changes)
+    context.parts[Renewals] = Renewals(node, context.background)
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])
     metrics.cache_fill_leases.watch(lambda: [((), coherence.store.statistics().fill_leases)])
     metrics.cache_fill_waiting.watch(lambda: [((), fills.waiting)])

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.answers import NotKept, check, to_answer
 from mufakat_server.services.base.api.call import Call
@@ -71,12 +72,11 @@ logger = get_logger("services.lock")
 lock = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: Replica[LockMachine]) -> None:
+def attach(context: NodeContext, node: Replica[LockMachine]) -> ServiceHooks:
     """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
     waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
     context.parts[Deadlocks] = Deadlocks(node)
     watches = context.parts[LockWatches] = LockWatches(node)
-    node.count_waiting = lambda: waits.waiting + watches.count
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.cancelling)])
     context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
     context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
@@ -88,6 +88,7 @@ def attach(context: NodeContext, node: Replica[LockMachine]) -> None:
     context.history.watch(("lock.held", "lock.waiting"), held_and_waiting)
     history = context.parts[LockHistory] = LockHistory(node)
     context.history.follow(history.take_sample)
+    return ServiceHooks(count_waiting=lambda: waits.waiting + watches.count)
 
 
 # Operations that write

@@ -95,7 +95,7 @@ _MESSAGES: dict[str, Callable[[Any], Iterable[tuple[str | None, str | None]]]] =
 }
 
 
-async def check_request(operation: Operation, call: Call, body: Any) -> None:
+async def check_request(operation: Operation, call: Call[Any], body: Any) -> None:
     """Raises a 403 `ApiError` if the request uses a name outside the prefixes of its token."""
     token, name = call.token, operation.name
     if token is None or not token.is_limited:

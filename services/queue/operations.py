@@ -13,6 +13,7 @@ from msgspec import UNSET, Raw
 
 from mufakat_server.common.names import check_name
 from mufakat_server.common.telemetry.metrics import Sample
+from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
@@ -66,10 +67,9 @@ Done = TypeVar("Done")
 queue = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: Replica[QueueMachine]) -> None:
+def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
     """Creates the local queue state of a node and registers the queue metrics."""
     wait_lists = context.parts[WaitLists] = WaitLists(node)
-    node.count_waiting = lambda: wait_lists.waiting
     undelivered = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
     abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
@@ -91,6 +91,7 @@ def attach(context: NodeContext, node: Replica[QueueMachine]) -> None:
     context.history.watch(("queue.depth", "queue.in_flight", "queue.dead"), totals)
     history = context.parts[QueueHistory] = QueueHistory(node)
     context.history.follow(history.take_sample)
+    return ServiceHooks(count_waiting=lambda: wait_lists.waiting)
 
 
 # Enqueuing

@@ -125,7 +125,7 @@ class Skipping:
             context = node.context
             if context is None or node.is_frozen or "queue" not in context.nodes:
                 continue
-            replica = context.nodes["queue"]
+            replica: Replica[Any] = context.nodes["queue"]
             if replica.leads:
                 store = store_of(replica)
                 if store.sweeps.running or not all(is_blocked(store, each) for each in store.moves.running()):

@@ -7,7 +7,7 @@ of a symbolic link by which Kubernetes updates a secret volume.
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from mufakat_server.common.net.listener import HttpConnection
+from mufakat_server.common.net.http_connection import HttpConnection
 from mufakat_server.common.settings.parsers import SettingsError
 from mufakat_server.common.settings.token_file import read_lines, tokens_in
 from mufakat_server.common.telemetry.logs import get_logger

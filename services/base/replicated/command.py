@@ -6,12 +6,12 @@
     class Release(Command[ReleaseResult], frozen=True):
         OP: ClassVar[str] = "release"
 
-A result is a plain dict, because it is stored for retries (`idempotency`). The fields that a result type adds are
-optional: a rejection lacks most of them, and an older release may have stored the result.
+A result is a plain dict, because it is stored for retries (`idempotency`). All its fields are optional:
+a rejection lacks most of them, and an older release may have stored the result.
 """
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, Required, Self, TypedDict
+from typing import Any, ClassVar, Generic, Self, TypedDict
 
 from msgspec import Struct
 from typing_extensions import TypeVar
@@ -22,7 +22,8 @@ from mufakat_server.raft.state_machine import ApplyContext
 class CommandResult(TypedDict, total=False):
     """The fields that the result of any command can have."""
 
-    ok: Required[bool]
+    #: Missing if the request waits, and in the results of some reads.
+    ok: bool
     #: If `ok` is false: a code for programs, and possibly a text for people.
     reason: str
     detail: str

@@ -70,7 +70,7 @@ class Reading(NamedTuple):
 
 
 class Outages:
-    """Create this object before the node starts, and keep `run` running."""
+    """Implements `raft.hooks.LateOpening`. Keep `run` running."""
 
     def __init__(self, context: NodeContext, node: Replica[CacheMachine]) -> None:
         self._context = context
@@ -83,10 +83,8 @@ class Outages:
         self._measured: _Period | None = None
         #: The term and index of the latest `SetClocks` entry that this node has appended.
         self._appended = (0, 0)
-        node.core.opens_late = True
         # The margin ensures that the lost time counts as an outage, although the logged offsets are inexact.
-        node.core.stop_ms_min = self._outage_ms_min + 2 * TOLERANCE_MS
-        node.on_unopened_term = self._on_unopened_term
+        self.stop_ms_min = self._outage_ms_min + 2 * TOLERANCE_MS
         node.queries.probes[_PROBE] = lambda: pack(tuple(self._clocks()))
         node.queries.beacons[_PROBE] = self._on_report
         node.pulse.listeners.append(self._report)
@@ -126,7 +124,7 @@ class Outages:
         logged: Mapping[str, Offsets] = self._node.machine.inner.store.offsets
         return logged
 
-    def _on_unopened_term(self) -> None:
+    def on_unopened_term(self) -> None:
         node = self._node
         if self._leads(self._measured) or (node.core.state.term, node.applier.applied_index) < self._appended:
             return

@@ -23,7 +23,7 @@ class WaitOutcome(NamedTuple):
 
 def waiting() -> AcquireResult:
     """Returns the result of a request that has joined a wait list. A `WaitOutcome` reports its final result."""
-    return {"waiting": True}  # type: ignore[typeddict-item]  # adding `ok` would change the stored results
+    return {"waiting": True}
 
 
 def full(reason: str, limit: str, value: int) -> AcquireResult:

@@ -16,7 +16,7 @@ from aiohttp import hdrs, web
 from multidict import istr
 
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
-from mufakat_server.common.net.http_fast_path import note_token, usage_of
+from mufakat_server.common.net.http_connection import note_token, usage_of
 from mufakat_server.common.net.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.common.telemetry.metrics import RequestKind

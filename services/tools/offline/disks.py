@@ -16,6 +16,7 @@ from mufakat_server.common.wire import Unreadable
 from mufakat_server.raft.applier import Applier
 from mufakat_server.raft.core.membership import ConfigurationHistory
 from mufakat_server.raft.core.types import HardState, SnapshotMeta
+from mufakat_server.raft.hooks import UNTIMED
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.raft.storage import CorruptLog, CorruptSnapshot, Recovered, UnknownFormat
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
@@ -67,7 +68,7 @@ def load_disk(contents: Recovered, group: str) -> Disk:
         machine = loaded_machine(group, contents.chunks(), path, begins=begins)
     else:
         machine = SERVICES[group].replicated(begins)
-    applier = Applier(machine, start=base)
+    applier = Applier(machine, UNTIMED, start=base)
     try:
         applier.apply(deque(contents.entries))
         machine.leave_version0()

@@ -21,7 +21,7 @@ _LATE: ConditionalWriteResult = {
     "detail": "This commit was replaced by a later one.",
 }
 #: The row of a new sender. Its numbers start at 1, so no write of a node gets this result.
-_UNKNOWN: tuple[int, ConditionalWriteResult] = 0, {}  # type: ignore[typeddict-item]  # only a placeholder
+_UNKNOWN: tuple[int, ConditionalWriteResult] = 0, {}
 
 
 class SenderResults:
