@@ -15,41 +15,62 @@ Value = TypeVar("Value")
 
 #: Selects a part of a `TextDict` from the hash of a key. There are 256 parts.
 PART_MASK = 0xFF
+#: Maximum number of items of a `TextDict` that has one part.
+SMALL_MAX = 4096
 #: A `NumberDict` stores a key in the part `key >> PART_BITS`, so each part covers 4,096 consecutive keys.
 PART_BITS = 12
 
 
 class TextDict(Generic[Value]):
-    """An unordered dict with string keys."""
+    """An unordered dict with string keys.
 
-    __slots__ = ("parts",)
+    Args:
+        starts_small: use one part until there are `SMALL_MAX` items. This saves 18 kB if the dict stays small.
+            `parts` must then not be accessed directly.
+    """
 
-    def __init__(self) -> None:
-        self.parts: list[dict[str, Value]] = [{} for _ in range(PART_MASK + 1)]
+    __slots__ = ("_mask", "parts")
+
+    def __init__(self, *, starts_small: bool = False) -> None:
+        self._mask = 0 if starts_small else PART_MASK
+        self.parts: list[dict[str, Value]] = [{}] if starts_small else [{} for _ in range(PART_MASK + 1)]
 
     def copy(self) -> "TextDict[Value]":
         """Returns a shallow copy. A million items take about 20 ms."""
-        clone: TextDict[Value] = TextDict()
-        clone.parts = [part.copy() for part in self.parts]
+        clone: TextDict[Value] = TextDict(starts_small=True)
+        clone._mask, clone.parts = self._mask, [part.copy() for part in self.parts]
         return clone
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
 
     def __contains__(self, key: str) -> bool:
-        return key in self.parts[hash(key) & PART_MASK]
+        return key in self.parts[hash(key) & self._mask]
 
     def __getitem__(self, key: str) -> Value:
-        return self.parts[hash(key) & PART_MASK][key]
+        return self.parts[hash(key) & self._mask][key]
 
     def get(self, key: str) -> Value | None:
-        return self.parts[hash(key) & PART_MASK].get(key)
+        return self.parts[hash(key) & self._mask].get(key)
 
     def __setitem__(self, key: str, value: Value) -> None:
-        self.parts[hash(key) & PART_MASK][key] = value
+        part = self.parts[hash(key) & self._mask]
+        part[key] = value
+        if not self._mask and len(part) > SMALL_MAX:
+            self._mask, self.parts = PART_MASK, [{} for _ in range(PART_MASK + 1)]
+            for each, found in part.items():
+                self.parts[hash(each) & PART_MASK][each] = found
 
     def __delitem__(self, key: str) -> None:
-        del self.parts[hash(key) & PART_MASK][key]
+        del self.parts[hash(key) & self._mask][key]
+
+    def pop(self, key: str) -> Value:
+        return self.parts[hash(key) & self._mask].pop(key)
+
+    def take_parts(self) -> list[dict[str, Value]]:
+        """Returns all items as small dicts, which the caller can free one at a time. The dict is then small."""
+        parts, self._mask, self.parts = self.parts, 0, [{}]
+        return parts
 
 
 class NumberDict(Generic[Value]):

@@ -2,7 +2,7 @@
 
 import random
 
-from mufakat_server.common.structures.large_dict import PART_BITS, NumberDict, TextDict
+from mufakat_server.common.structures.large_dict import PART_BITS, SMALL_MAX, NumberDict, TextDict
 
 
 def test_sharded_dicts_behave_like_a_dict():
@@ -37,3 +37,16 @@ def test_ascending_keys_keep_their_order_and_a_copy_is_independent_of_the_origin
     assert list(copy.values()) == [0, 1, "other", 3, *keys[5:]]
     assert len(copy) == len(keys) - 1
     assert (numbers[1], numbers[2], numbers.get(3), numbers[1 << PART_BITS]) == ("new", 2, None, "again")
+
+
+def test_a_dict_that_starts_small_is_split_when_it_grows():
+    table = TextDict(starts_small=True)
+    for number in range(SMALL_MAX):
+        table[str(number)] = number
+    small = table.copy()
+    table["one more"] = -1
+
+    assert (len(small.parts), len(small), small["7"]) == (1, SMALL_MAX, 7)
+    assert (len(table), table.pop("7"), table.get("7"), table.get("8")) == (SMALL_MAX + 1, 7, None, 8)
+    assert max(map(len, table.take_parts())) < SMALL_MAX // 8
+    assert table.parts == [{}]

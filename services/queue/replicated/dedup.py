@@ -14,11 +14,11 @@ then reserved until all holders are done.
 from collections.abc import Sequence
 from itertools import islice
 
+from mufakat_server.common.structures.large_dict import TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 
 from .dedup_windows import DedupWindow
 from .limits import DEDUP_HOLDERS_CHECKED_MAX
-from .sharded_table import ShardedTable
 
 
 class DedupIds:
@@ -27,7 +27,7 @@ class DedupIds:
     def __init__(self) -> None:
         #: Maps a `dedup_id` to the message id of its holder. Several holders are stored as a sorted set of negated
         #: message ids, so that the newest message comes first.
-        self._queued: ShardedTable[int | SortedSet[int]] = ShardedTable()
+        self._queued: TextDict[int | SortedSet[int]] = TextDict(starts_small=True)
         self.window = DedupWindow()
 
     def holders_of(self, dedup_id: str) -> Sequence[int]:
@@ -43,10 +43,10 @@ class DedupIds:
         """Adds a message to the holders of this id. Does nothing if the message is already a holder."""
         holders = self._queued.get(dedup_id)
         if holders is None:
-            self._queued.set(dedup_id, message_id)
+            self._queued[dedup_id] = message_id
         elif isinstance(holders, int):
             if holders != message_id:
-                self._queued.set(dedup_id, SortedSet(sorted((-holders, -message_id))))
+                self._queued[dedup_id] = SortedSet(sorted((-holders, -message_id)))
         elif -message_id not in holders:
             holders.add(-message_id)
 
@@ -55,7 +55,7 @@ class DedupIds:
         return self._queued.take_parts()
 
     def release(self, dedup_id: str, message_id: int) -> None:
-        holders = self._queued.remove(dedup_id)
+        holders = self._queued.pop(dedup_id)
         if not isinstance(holders, int):
             holders.remove(-message_id)
-            self._queued.set(dedup_id, holders if len(holders) > 1 else -holders.pop_first())
+            self._queued[dedup_id] = holders if len(holders) > 1 else -holders.pop_first()

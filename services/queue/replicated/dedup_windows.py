@@ -5,12 +5,12 @@ snapshots contain the text. After an upgrade, those ids stay until their window 
 """
 
 
+from mufakat_server.common.structures.large_dict import TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.compact_table import CompactTable
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .limits import DEDUP_ID_OVERHEAD_BYTES
-from .sharded_table import ShardedTable
 
 #: The value of a hashed id is the id of its message, as a big-endian integer of this size.
 MESSAGE_ID_BYTES = 8
@@ -25,7 +25,7 @@ class DedupWindow:
     def __init__(self) -> None:
         self.hashed = CompactTable()
         self.texts: SortedSet[TextId] = SortedSet()
-        self._by_text: ShardedTable[TextId] = ShardedTable()
+        self._by_text: TextDict[TextId] = TextDict(starts_small=True)
         #: The estimated memory of `texts`.
         self.text_bytes = 0
 
@@ -51,7 +51,7 @@ class DedupWindow:
             self.text_bytes += text_id_bytes(dedup_id)
         else:
             self.texts.remove(before)
-        self._by_text.set(dedup_id, after)
+        self._by_text[dedup_id] = after
         self.texts.add(after)
 
     def oldest_ms(self) -> int | None:
@@ -65,7 +65,7 @@ class DedupWindow:
         """Removes up to `count_max` reservations that began at `time_ms` or earlier. Returns how many."""
         removed = 0
         while removed < count_max and (oldest := self.texts.first()) is not None and oldest[1] <= time_ms:
-            self._by_text.remove(self.texts.pop_first()[2])
+            del self._by_text[self.texts.pop_first()[2]]
             self.text_bytes -= text_id_bytes(oldest[2])
             removed += 1
         return removed + self.hashed.remove_until(time_ms, count_max - removed)

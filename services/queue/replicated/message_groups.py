@@ -17,11 +17,10 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from mufakat_server.common.structures.large_dict import NumberDict
+from mufakat_server.common.structures.large_dict import NumberDict, TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 
 from .messages import DELAYED, IN_FLIGHT, READY, Message
-from .sharded_table import ShardedTable
 
 #: Maximum number of waiting positions in a tuple. Each change copies the tuple, so larger groups use a sorted set.
 TUPLE_MAX = 64
@@ -52,11 +51,11 @@ class MessageGroups:
 
     def __init__(self) -> None:
         #: Number of messages in progress by message group. Counts of 0 are not stored.
-        self._in_progress: ShardedTable[int] = ShardedTable()
+        self._in_progress: TextDict[int] = TextDict(starts_small=True)
         #: Message ids by position, for the ready messages whose position is not their id.
         self._ids: NumberDict[int] = NumberDict()
         #: The message groups that have a waiting or active message.
-        self._ready: ShardedTable[MessageGroup] = ShardedTable()
+        self._ready: TextDict[MessageGroup] = TextDict(starts_small=True)
         #: Positions of all messages that are ready but not active. New positions go into `_unsorted` first.
         self._waiting: SortedSet[int] = SortedSet()
         self._unsorted: set[int] = set()
@@ -78,7 +77,7 @@ class MessageGroups:
                 self._ids[message.details.position] = message_id
             self.enter_ready(group, message.details.position or message_id)
         elif _is_in_progress(message):
-            self._in_progress.set(group, (self._in_progress.get(group) or 0) + 1)
+            self._in_progress[group] = (self._in_progress.get(group) or 0) + 1
         elif message.state == DELAYED and message.details.keeps_position:
             self._wait(group, message_id)
 
@@ -97,7 +96,7 @@ class MessageGroups:
     def enter_all(self, group: str, ids: Sequence[int]) -> None:
         """Adds messages to `group` after `note_waiting` has registered them. The ids must be ascending."""
         if group not in self._ready:
-            self._ready.set(group, MessageGroup(0, tuple(ids) if len(ids) <= TUPLE_MAX else SortedSet(ids)))
+            self._ready[group] = MessageGroup(0, tuple(ids) if len(ids) <= TUPLE_MAX else SortedSet(ids))
             return
         for message_id in ids:
             self._wait(group, message_id)
@@ -106,9 +105,9 @@ class MessageGroups:
         """Unregisters a message from its old state. Returns True if the message was ready but not active."""
         assert message.details is not None, "the message has a message group"
         if _is_in_progress(message):
-            count = self._in_progress.remove(group) - 1
+            count = self._in_progress.pop(group) - 1
             if count:
-                self._in_progress.set(group, count)
+                self._in_progress[group] = count
             return False
         is_ready = message.state == READY
         if not is_ready and not (message.state == DELAYED and message.details.keeps_position):
@@ -124,7 +123,7 @@ class MessageGroups:
         else:
             self._stop_waiting(ready, position, is_ready=is_ready)
         if not ready.active and not ready.waiting:
-            self._ready.remove(group)
+            del self._ready[group]
         return is_ready and not is_active
 
     def ready_of(self, group: str) -> MessageGroup | None:
@@ -147,7 +146,7 @@ class MessageGroups:
     def _wait(self, group: str, position: int) -> None:
         ready = self._ready.get(group)
         if ready is None:
-            self._ready.set(group, MessageGroup(0, (position,)))
+            self._ready[group] = MessageGroup(0, (position,))
             return
         positions = ready.waiting
         if not isinstance(positions, tuple):

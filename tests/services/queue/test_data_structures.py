@@ -1,4 +1,4 @@
-"""Tests the data structures of the queue service: `Fifo`, `SortedSet`, `ShardedTable` and `DeadlineCalendar`."""
+"""Tests the data structures of the queue service: `Fifo`, `SortedSet` and `DeadlineCalendar`."""
 
 import random
 
@@ -9,7 +9,6 @@ from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated import deadlines, fifo
 from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
 from mufakat_server.services.queue.replicated.fifo import CHUNK_IDS, Fifo
-from mufakat_server.services.queue.replicated.sharded_table import SMALL_MAX, ShardedTable
 from tests.tiers import seeds
 
 
@@ -128,19 +127,6 @@ def test_add_all_keeps_the_set_sorted(seed, monkeypatch):
         assert (list(ids), len(ids)) == (twin, len(twin))
         assert all(each in ids for each in twin)
     assert max(map(len, ids._chunks)) <= sorted_set.CHUNK_MAX
-
-
-def test_a_spread_table_keeps_its_entries_when_it_grows():
-    """Each of its internal dicts stays small."""
-    table: ShardedTable[int] = ShardedTable()
-    for number in range(3 * SMALL_MAX):
-        table.set(str(number), number)
-    for number in range(0, 3 * SMALL_MAX, 2):
-        assert table.remove(str(number)) == number
-
-    assert [table.get(str(number)) for number in range(6)] == [None, 1, None, 3, None, 5]
-    assert len(table) == 3 * SMALL_MAX // 2
-    assert max(map(len, table._values.parts)) < SMALL_MAX // 8
 
 
 @pytest.mark.parametrize("unsorted_max", [UNSORTED_MAX, 3])

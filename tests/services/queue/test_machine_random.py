@@ -6,7 +6,8 @@ from collections import Counter
 from itertools import product
 from typing import Any
 
-from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring, sharded_table
+from mufakat_server.common.structures import large_dict
+from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring
 from mufakat_server.services.queue.replicated.events import DATES_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
 from tests.services.queue.driver import Driver
@@ -185,7 +186,7 @@ def test_state_machine_matches_the_reference_model(seed, monkeypatch):
         # Use the code paths for large message groups and for many message groups.
         monkeypatch.setattr(message_groups, "TUPLE_MAX", 1)
         monkeypatch.setattr(message_groups, "UNSORTED_MAX", 1)
-        monkeypatch.setattr(sharded_table, "SMALL_MAX", 1)
+        monkeypatch.setattr(large_dict, "SMALL_MAX", 1)
         monkeypatch.setattr(restoring, "GROUPS_MAX", 1)
     rng = random.Random(seed)
     real, twin = Driver(), ReferenceQueues()

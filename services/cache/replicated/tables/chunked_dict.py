@@ -3,6 +3,7 @@
 A dict also keeps insertion order, but it copies all items when it grows. With 700,000 items, that blocks the node
 for 50 to 100 ms. This collection is split into chunks. Each chunk has the keys that were added in one range of Raft
 log indexes. To remove a key, the caller passes the log index at which the key was added, which selects the chunk.
+`TextDict` selects its parts by hash instead, and so has no order.
 """
 
 from bisect import bisect_right
