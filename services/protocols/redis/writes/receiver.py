@@ -4,6 +4,8 @@ Every member of the cache group has a receiver, even if its own Redis port is of
 """
 
 
+from dataclasses import dataclass
+
 from mufakat_server.common.wire import pack_known
 from mufakat_server.raft.driver import OPENING_TOPIC
 from mufakat_server.raft.peer_messages import Beacon
@@ -19,10 +21,12 @@ from .writer import Writer
 INCOMPLETE_MS_MAX = 60_000
 
 
-class _Link(Downlink):
+@dataclass(eq=False, slots=True)
+class _Link:
+    downlink: Downlink
     #: The large request whose sections are arriving.
     incomplete: CommandRequest | None = None
-    heard_ms = 0
+    heard_ms: int = 0
 
 
 class Receiver:
@@ -71,8 +75,8 @@ class Receiver:
             return
         while self._owed:
             link, peer = self._owed.popitem()
-            node.send(Beacon(node.id, peer, RECEIPT, pack_known(link.receipt)))
-            link.receipt.has_gap = False
+            node.send(Beacon(node.id, peer, RECEIPT, pack_known(link.downlink.receipt)))
+            link.downlink.receipt.has_gap = False
         if self._writer is None:
             if node.applier.applied_index < node.core.term_start_index:
                 return
@@ -92,14 +96,14 @@ class Receiver:
         if not self._leads() or frame.term != self._term:
             return
         if frame.link not in self._links:
-            self._links[frame.link] = _Link(frame.link)
+            self._links[frame.link] = _Link(Downlink(frame.link))
         link = self._links[frame.link]
         if link is None:
             return
         link.heard_ms, self._owed[link] = self._node.core.now_ms, peer
         self._node.turn_hooks[self.on_turn] = None
         self._node.wake()
-        if (data := link.receive(frame)) is None:
+        if (data := link.downlink.receive(frame)) is None:
             return
         message: ForwardedRequests = unpack_requests(data)
         requests = message.requests
@@ -115,5 +119,5 @@ class Receiver:
         if self._term and self._leads():
             since_ms = self._node.core.now_ms - INCOMPLETE_MS_MAX
             for name, link in self._links.items():
-                if link is not None and (link.parts or link.incomplete) and link.heard_ms < since_ms:
+                if link is not None and (link.downlink.parts or link.incomplete) and link.heard_ms < since_ms:
                     self._links[name] = None
