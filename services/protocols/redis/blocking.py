@@ -85,7 +85,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
     if wait is None:
         return await session.run_data_command(command, arguments)
     if len(wait.demands) > KEYS_MAX:
-        raise RedisError(f"ERR a command can wait for at most {KEYS_MAX} keys")
+        raise RedisError(f"ERR a command can wait for at most {KEYS_MAX} keys; name fewer keys")
     loop, waiters = asyncio.get_running_loop(), session.call.context.parts[Waiters]
     deadline = loop.time() + wait.timeout_ms / 1000 if wait.timeout_ms else None
 

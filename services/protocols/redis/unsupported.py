@@ -9,7 +9,7 @@ _MESSAGES = {
     **dict.fromkeys(("HGETEX", "HSETEX"), _FIELD_EXPIRY),
     **dict.fromkeys(("FCALL", "FUNCTION"), _FUNCTIONS),
     **dict.fromkeys(("MODULE", "BF.", "CF.", "CMS.", "FT.", "GRAPH.", "TDIGEST.", "TOPK.", "TS."), _MODULES),
-    "JSON.": "The JSON module is not supported; values are already JSON, see POST /cache/put",
+    "JSON.": "The JSON module is not supported; store JSON with SET, or with POST /cache/put",
 }
 
 #: The commands of Redis Cluster, which a standalone Redis rejects with `NO_CLUSTER`.

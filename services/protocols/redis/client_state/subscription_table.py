@@ -67,7 +67,10 @@ class SubscriptionTable:
         """Counts the memory for a client that waits for these names. Raises `RedisError` at the limit."""
         size = _bytes_of(names)
         if self._bytes + size > WAITING_BYTES_MAX:
-            raise RedisError(f"OOM this node limits subscriptions and blocked commands to {WAITING_BYTES_MAX} bytes")
+            raise RedisError(
+                f"OOM this node limits subscriptions and blocked commands to {WAITING_BYTES_MAX} bytes; end some, or "
+                "use another node"
+            )
         self._bytes += size
 
     def release(self, names: Iterable[bytes]) -> None:

@@ -99,7 +99,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(payload) > limits.element_bytes:
         raise RedisError(f"ERR {limits.exceeded('value_bytes', f'the message has {len(payload)} bytes')}")
     if channel in SENTINEL_CHANNELS:
-        raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it")
+        raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it; use another channel")
     if staged.call is not None and staged.call.is_limited:
         staged.call.check_key(channel)
     staged.publish((kind, channel, payload))

@@ -67,7 +67,7 @@ async def test_redis_py_recognizes_the_errors_of_a_node(redis, reason, expected)
 async def test_an_unsupported_command_is_an_unknown_command_with_a_hint(client):
     assert await client("JSON.GET", "seen", 1) == (
         "ERR unknown command 'JSON.GET', with args beginning with: 'seen' '1' The JSON module is not supported; "
-        "values are already JSON, see POST /cache/put"
+        "store JSON with SET, or with POST /cache/put"
     )
 
 

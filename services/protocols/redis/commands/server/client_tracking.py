@@ -102,7 +102,7 @@ def _options(session: Session, words: Arguments) -> tuple[set[bytes], list[bytes
         elif name != b"PREFIX":
             flags.add(name)
         elif len(prefixes) == PREFIXES_MAX:
-            raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed")
+            raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed; use fewer, shorter prefixes")
         else:
             prefixes.append(value)
     return flags, prefixes, target
@@ -143,7 +143,7 @@ def _check(before: TrackedClient | None, flags: set[bytes], choice: str, prefixe
             "different mode."
         )
     if len(kept) + len(prefixes) > PREFIXES_MAX:
-        raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed")
+        raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed; use fewer, shorter prefixes")
     for one, other in permutations((*kept, *prefixes), 2):
         if one.startswith(other):
             raise RedisError(

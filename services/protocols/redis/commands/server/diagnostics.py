@@ -41,6 +41,6 @@ def slowlog(session: Session, arguments: Arguments) -> Any:
 def monitor(session: Session, arguments: Arguments) -> Any:
     with session.administering(arguments):
         if len(session.monitors) >= MONITORS_MAX:
-            raise RedisError(f"ERR a node can have at most {MONITORS_MAX} monitors")
+            raise RedisError(f"ERR a node can have at most {MONITORS_MAX} monitors; close one first")
         session.monitors[session.output] = session.call
     return OK

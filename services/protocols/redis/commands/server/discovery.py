@@ -44,7 +44,7 @@ def _sentinel_reply(sentinel: Sentinel, session: Session, arguments: Arguments) 
             return sentinel.sentinel_rows(name, session)
         if subcommand == b"CKQUORUM":
             if sentinel.master(name, session) is None:
-                raise RedisError("NOQUORUM no node is known to be available")
+                raise RedisError("NOQUORUM no node is known to be available; try again, or ask another Sentinel")
             return "OK a node is available. Quorum and failover authorization can be reached"
     raise RedisError(
         "ERR SENTINEL supports only GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SENTINELS, CKQUORUM and "
