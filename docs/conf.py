@@ -22,7 +22,7 @@ copyright = "the authors of Mufakat, under the Apache License 2.0"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 root_doc = "docs/index"
 include_patterns = [
-    "docs/*.md", "C*.md", ".github/SECURITY.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
+    "docs/*.md", "CHANGELOG.md", ".github/[CS]*.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
     "tests/scenarios/README.md",
 ]  # fmt: skip
 # The first two patterns match the hidden folders except .github.

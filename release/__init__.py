@@ -1,4 +1,4 @@
-"""Builds, tests and tags a release (`make release`). CONTRIBUTING.md describes its use.
+"""Builds, tests and tags a release (`make release`). .github/CONTRIBUTING.md describes its use.
 
     steps           the order of the work
     numbering       the version number, and the files that state it

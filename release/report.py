@@ -51,7 +51,7 @@ def summary(plan: Plan, commit: str, checked: Mapping[str, str]) -> str:
         result = (
             f"Released {plan.version}: commit {commit[:9]} on {plan.branch}, tag {plan.tag}. `.ci/run` and "
             "`make test-nightly` passed on it.\n"
-            "Nothing was uploaded. \"Releasing\" in CONTRIBUTING.md has the next steps."
+            "Nothing was uploaded. \"Releasing\" in .github/CONTRIBUTING.md has the next steps."
         )
     return f"\nTested artifacts in {plan.output}:\n\n{table(rows)}\n\n{result}"
 

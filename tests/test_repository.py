@@ -14,7 +14,7 @@ from tests.simulation.planted import load_bugs
 
 ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
-TOP_PAGES = [*sorted(path.name for path in ROOT.glob("*.md")), ".github/SECURITY.md"]
+TOP_PAGES = [*sorted(path.name for path in ROOT.glob("*.md")), ".github/CONTRIBUTING.md", ".github/SECURITY.md"]
 PAGES = [*(ROOT / name for name in TOP_PAGES), *ROOT.glob("docs/*.md")]
 
 #: The help text of each make target.
@@ -106,7 +106,7 @@ def test_paths_in_top_level_pages_exist(page):
 
 
 def test_planted_bugs_in_the_contributing_guide_exist() -> None:
-    named = re.findall(r"--bug (\w+)", (ROOT / "CONTRIBUTING.md").read_text("utf-8"))
+    named = re.findall(r"--bug (\w+)", (ROOT / ".github/CONTRIBUTING.md").read_text("utf-8"))
 
     assert named and set(named) <= set(load_bugs())
 
