@@ -27,12 +27,12 @@ from .core.raft import RaftCore
 from .core.ready import EMPTY_READY, Persist, Ready
 from .core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
 from .errors import NoQuorum, RaftError
-from .hooks import ServiceHooks, Timing
+from .hooks import ServiceHooks, Timing, Withheld
 from .peer_messages import Forward, ForwardReply, PeerMessage
 from .requests.deadlines import Deadlines
 from .requests.proposals import Proposals
 from .requests.read_index import ReadIndexClient
-from .requests.withheld_responses import Publisher, ReleaseWaits, Withheld
+from .requests.withheld_responses import Publisher, ReleaseWaits
 from .state_machine import StateMachineT
 
 #: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.

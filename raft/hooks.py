@@ -8,8 +8,27 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from .core.types import Entry
-from .requests.withheld_responses import Withheld
+from .core.types import Entry, Index, NodeId
+
+IsDone = Callable[[NodeId, Index], bool]
+
+
+class Withheld(Protocol):
+    """Tracks, on the leader, the nodes that may still serve an old value (`raft.requests.withheld_responses`)."""
+
+    def begin(self) -> None:
+        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking,
+        because the new leader releases nothing while a node may serve stale data under an earlier leader's lease."""
+
+    def end(self) -> None:
+        """Called when this node is no longer the leader."""
+
+    def waiting(self, is_done: IsDone) -> dict[NodeId, Index]:
+        """Returns each node that may serve an old value, with the first entry that has replaced such a value.
+
+        `is_done(node, index)` is True if the node has applied the entry at `index`, or can no longer serve older
+        data.
+        """
 
 
 class LateOpening(Protocol):

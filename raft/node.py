@@ -150,10 +150,13 @@ class RaftNode(Driver[StateMachineT]):
         self.is_disk_full = False
         self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
         self._large_commands = LargeCommands(config.proposals_bytes_max)
-        self.service = attach(self)
-        assert self.service.withheld is not None or not config.core.lease_ms, "read leases need `withheld`"
-        if self.service.opening is not None:
-            self.core.opens_late, self.core.stop_ms_min = True, self.service.opening.stop_ms_min
+        self._use(attach(self))
+
+    def _use(self, service: ServiceHooks) -> None:
+        self.service = service
+        assert service.withheld is not None or not self.config.core.lease_ms, "read leases need `withheld`"
+        if service.opening is not None:
+            self.core.opens_late, self.core.stop_ms_min = True, service.opening.stop_ms_min
 
     # Methods for the group's clients
 

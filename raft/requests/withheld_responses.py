@@ -9,31 +9,11 @@ that value. The Raft core knows how far each node has applied the log, and when 
 from asyncio import Future, get_running_loop
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
 
 from ..core import leases
 from ..core.raft import RaftCore
-from ..core.types import Index, NodeId, Role
-
-IsDone = Callable[[NodeId, Index], bool]
-
-
-class Withheld(Protocol):
-    """Tracks, on the leader, the nodes that may still serve an old value. The service implements it."""
-
-    def begin(self) -> None:
-        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking,
-        because the new leader releases nothing while a node may serve stale data under an earlier leader's lease."""
-
-    def end(self) -> None:
-        """Called when this node is no longer the leader."""
-
-    def waiting(self, is_done: IsDone) -> dict[NodeId, Index]:
-        """Returns each node that may serve an old value, with the first entry that has replaced such a value.
-
-        `is_done(node, index)` is True if the node has applied the entry at `index`, or can no longer serve older
-        data.
-        """
+from ..core.types import Index, Role
+from ..hooks import IsDone, Withheld
 
 
 class Publisher:

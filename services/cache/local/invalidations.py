@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 
 from mufakat_server.common.telemetry.metric_families import Histogram
 from mufakat_server.common.wire import WireError, pack, unpack
-from mufakat_server.raft.requests.withheld_responses import IsDone
+from mufakat_server.raft.hooks import IsDone
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.conditional_writes import BARRIER_TOPIC, BarrierEvent
@@ -31,7 +31,7 @@ INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalid
 
 
 class Invalidations:
-    """Tracks the cache's pending nodes. Implements `raft.requests.withheld_responses.Withheld`."""
+    """Tracks the cache's pending nodes. Implements `raft.hooks.Withheld`."""
 
     def __init__(self, node: Replica, wait_seconds: Histogram) -> None:
         self._node = node

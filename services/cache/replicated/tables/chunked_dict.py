@@ -52,6 +52,17 @@ class ChunkedDict(Generic[Value]):
         chunk[key] = value
         self.length += 1
 
+    def renew(self, added: int, index: int, key: str, value: Value) -> None:
+        """Works like `discard` followed by `add`, but faster. The key must be present, with a value."""
+        chunk = self._chunks[-1]
+        if chunk.pop(key, None) is None:
+            del self._chunks[bisect_right(self._starts, added) - 1][key]
+        if index > self._last:
+            self._last = index
+            if len(chunk) >= CHUNK_MAX:
+                chunk = self._begin(index)
+        chunk[key] = value
+
     def discard(self, index: int, key: str) -> None:
         """Removes a key that was added at log index `index`, if present."""
         chunk = self._chunks[bisect_right(self._starts, index) - 1]

@@ -4,7 +4,6 @@ Each category of lines (`eviction_policies`) has its own order. A log entry hand
 order is sorted by `RECENCY`. Orders can therefore be merged, and a restore can rebuild them.
 """
 
-from bisect import bisect_right
 from collections.abc import Iterator
 from heapq import merge
 from itertools import compress
@@ -17,26 +16,11 @@ from ..admission import Usage
 from ..collection import Collection
 from ..eviction_policies import CATEGORIES, PINNED, Policy
 from ..line import Line
-from .chunked_dict import CHUNK_MAX, ChunkedDict
+from .chunked_dict import ChunkedDict
 from .expiry_counts import ExpiringLines
 from .field_deadlines import FieldDeadlines
 
 RECENCY = attrgetter("touched", "key")
-
-
-class _Order(ChunkedDict[Line]):
-    __slots__ = ()
-
-    def renew(self, line: Line, before: Line) -> None:
-        """Replaces `before`, and makes `line` the newest. Repeats base class code for speed."""
-        key, index, chunk = line.key, line.touched, self._chunks[-1]
-        if chunk.pop(key, None) is None:
-            del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
-        if index > self._last:
-            self._last = index
-            if len(chunk) >= CHUNK_MAX:
-                chunk = self._begin(index)
-        chunk[key] = line
 
 
 class RecentLines:
@@ -49,7 +33,7 @@ class RecentLines:
         self.parts = TextDict[Line]().parts
         #: The pinned lines, in the order of their writes. Snapshots of all log versions list them in this order.
         self.pinned: dict[str, Line] = {}
-        self._orders = [_Order() for _ in CATEGORIES]
+        self._orders = [ChunkedDict[Line]() for _ in CATEGORIES]
         self.usage = Usage()
         self.field_deadlines = FieldDeadlines()
         self.expiring = ExpiringLines()
@@ -64,7 +48,7 @@ class RecentLines:
         """Adds `line` as the most recently used line, replacing `before`."""
         key, category = line.key, line.category
         if before is not None and before.category == category and before.tags == line.tags:
-            self._orders[category].renew(line, before)
+            self._orders[category].renew(before.touched, line.touched, key, line)
             if growth := len(line.value) - len(before.value):
                 self.usage.bytes[category] += growth
                 self.bytes += growth

@@ -161,7 +161,7 @@ def find_replacement(digest: str, text: bytes | None = None) -> Replacement | No
 
     def check_and_run(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
         if len(keys) < keys_min or len(arguments) < arguments_min:
-            raise RedisError(f"ERR this script needs at least {keys_min} key(s) and {arguments_min} other argument(s)")
+            raise RedisError(f"ERR this script needs at least {keys_min} key(s) and {arguments_min} argument(s)")
         return run(staged, keys, arguments)
 
     return check_and_run
