@@ -41,6 +41,10 @@ DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
 
 FUNCTION_LINES_MAX = 70
 MODULE_LINES_MAX = 500
+#: Longer modules, with the one job of each. Splitting them would spread one state over several files.
+LONG_MODULES = {
+    "raft.node": "the run loop of a replica, whose steps share its inboxes",
+}
 TREE_LINES_MAX = 45
 
 #: The only imports that the Raft core may use: no clock, socket, file, task or logger. `msgspec` is allowed because
@@ -439,9 +443,67 @@ def test_state_is_assigned_in_one_module(attributes, owner, of):
 
 def test_modules_and_functions_stay_readable():
     functions = [each for each in walk(modules()) if isinstance(each[1], ast.FunctionDef | ast.AsyncFunctionDef)]
+    long = {name for name, path in modules().items() if path.read_text("utf-8").count("\n") > MODULE_LINES_MAX}
 
-    assert [name for name, path in modules().items() if path.read_text("utf-8").count("\n") > MODULE_LINES_MAX] == []
+    assert long == set(LONG_MODULES)
     assert [(name, it.name) for name, it in functions if it.end_lineno - it.lineno >= FUNCTION_LINES_MAX] == []
+
+
+#: The folders of the state machines and of the connections.
+PLAIN_FOLDERS = (
+    *(f"services.{service}.replicated" for service in (*SERVICES, "base")), "services.queue.moves",
+    "services.queue.schedules", "services.queue.sweeps", "services.protocols.redis.connection",
+    "services.protocols.redis.client_state", "services.protocols.http", "common.net", "raft.transport",
+)  # fmt: skip
+#: Classes with these roots are data or interfaces. Their subclasses share no private state.
+DECLARATIONS = {"Struct", "Answer", "TypedDict", "CommandResult", "Command", "Protocol", "Exception", "ValueError"}
+
+
+def own_bases(folder: str) -> list[str]:
+    """Returns `Child(Parent)` for each class of this folder that inherits code from another class of it."""
+    classes = [node for _, node in walk(modules_in(folder)) if isinstance(node, ast.ClassDef)]
+    bases = {each.name: {ast.unparse(base).partition("[")[0] for base in each.bases} for each in classes}
+
+    def is_declaration(name: str) -> bool:
+        return name in DECLARATIONS or any(map(is_declaration, bases.get(name, set()) - {name}))
+
+    return [f"{name}({base})" for name in bases for base in bases[name] & bases.keys() if not is_declaration(base)]
+
+
+@pytest.mark.parametrize("folder", PLAIN_FOLDERS)
+def test_no_state_machine_or_connection_inherits_from_its_own_folder(folder):
+    """A class that is split by inheritance shares its private fields among files. Parts have their own state."""
+    assert modules_in(folder)
+    assert own_bases(folder) == []
+
+
+def test_no_raft_callback_does_nothing_until_it_is_assigned():
+    """Such an assignment can be forgotten without an error. A part gets its callbacks when it is created."""
+    assignments = [each for each in walk(modules_in("raft")) if isinstance(each[1], ast.Assign | ast.AnnAssign)]
+
+    assert [f"{module}:{it.lineno}" for module, it in assignments if isinstance(it.value, ast.Lambda)] == []
+
+
+def test_only_compat_names_releases_by_commit():
+    """A reader cannot tell from a hash what a release lacks."""
+    hashes = re.compile("fc3f489|a6f0564|34a1b20|b5d9ecf4|8ce8e026")
+    naming = [name for name, path in all_modules().items() if hashes.search(path.read_text("utf-8"))]
+
+    assert naming
+    assert [name for name in naming if not within(name, "services.compat")] == []
+
+
+def test_a_result_is_searched_only_for_declared_fields():
+    """mypy does not check `"field" in result`."""
+    nodes = list(walk(modules_in("services", but=NO_PART_OF_A_NODE)))
+    classes = [it for _, it in nodes if isinstance(it, ast.ClassDef) and it.name.endswith("Result")]
+    fields = {line.target.id for each in classes for line in each.body if isinstance(line, ast.AnnAssign)}
+    tests = [it for _, it in nodes if isinstance(it, ast.Compare) and isinstance(it.ops[0], ast.In | ast.NotIn)]
+    keys = [it.left for it in tests if ast.unparse(it.comparators[0]) in ("result", "stored")]
+    searched = {key.value for key in keys if isinstance(key, ast.Constant) and isinstance(key.value, str)}
+
+    assert "waiting" in searched
+    assert searched - fields == set()
 
 
 def swallows(node: ast.AST) -> bool:
@@ -491,6 +553,7 @@ def test_each_check_detects_a_violation():
     assert all(offenders([gateway], is_in(*sources)) for gateway, sources in NONDETERMINISTIC.items())
     assert "os.urandom" in names_in(ast.parse("import os as o\no.urandom(1)"))
     assert any(map(is_unseeded, ast.walk(ast.parse("Random()"))))
+    assert "DockerBackend(Backend)" in own_bases("services.tools.launcher")
     assert find_cycle({"a": {"b"}, "b": {"c"}, "c": {"b"}})
     assert "raft.core.replication" in map(module_of, names("raft.core.raft"))
 
