@@ -29,7 +29,7 @@ def test_cluster_needs_an_admin_token_in_the_setting_or_in_the_file(tmp_path):
     path = tmp_path / "tokens"
     path.write_text("client:in-the-file\n")
 
-    with pytest.raises(UsageError, match="need one admin"):
+    with pytest.raises(UsageError, match="has no admin token"):
         changed(new_cluster(), {FILE: str(path)})
     path.write_text("admin:in-the-file\n")
     assert FILE in changed(new_cluster(), {FILE: str(path), "MUFAKAT_AUTH_TOKENS": "client:in-the-setting"}).settings

@@ -74,6 +74,7 @@ class Core:
 
     opening_index = term_start_index = 0
     transfer, snapshot = SimpleNamespace(to=""), SimpleNamespace(index=0)
+    configuration = SimpleNamespace(members=())
     timeouts = SimpleNamespace(factor=1, awake_ms=lambda since_ms, now_ms: 0)
 
     def __init__(self, shared: SharedLog, leader: str) -> None:
@@ -123,8 +124,9 @@ class Replica:
         )
         self.core, self.leads = Core(log, (log.nodes or [self])[0].id), not log.nodes
         self.queries = SimpleNamespace(
-            ask_leader=self._ask_leader, probes={}, beacons={}, is_connected=lambda peer: True
-        )
+            ask_leader=self._ask_leader, probes={}, beacons={}, is_connected=lambda peer: True,
+            is_old=lambda peer: False, answer_here=lambda question: b"", send_beacon=lambda *_: False,
+        )  # fmt: skip
         self.proposals = SimpleNamespace(gate=None, held=[], review_held=lambda now_ms, hold_ms_max: None)
         self.pulse, self.has_majority, self.is_disk_full = Pulse(), lambda: True, False
         self.turn_hooks: dict[Callable[[int], None], None] = {}

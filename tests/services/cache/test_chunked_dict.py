@@ -7,7 +7,6 @@ import pytest
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.tables import chunked_dict as long_order
-from mufakat_server.services.cache.replicated.tables import lru_order
 from mufakat_server.services.cache.replicated.tables.chunked_dict import (
     ChunkedDict,
     add_key,
@@ -20,7 +19,6 @@ from mufakat_server.services.cache.replicated.tables.lru_order import RecentLine
 @pytest.fixture(autouse=True)
 def short_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_order, "CHUNK_MAX", 4)
-    monkeypatch.setattr(lru_order, "CHUNK_MAX", 4)
 
 
 @pytest.mark.parametrize("seed", range(3))
