@@ -20,7 +20,7 @@ from .store import LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC, LineStore
 
 def fill(store: LineStore, context: ApplyContext, command: Fill) -> FillResult:
     read = _filled(store, context, command.key, command.node)
-    result: FillResult = {**read}  # type: ignore[typeddict-item]  # this result has never had the field `ok`
+    result: FillResult = {**read}  # type: ignore[typeddict-item]  # mypy assumes that `read` may have more fields
     if command.lease_ms and not result["hit"]:
         return _lease(store, context, command, result)
     return result
