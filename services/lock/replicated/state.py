@@ -3,6 +3,8 @@
 A function takes a `LockState` if it reads a limit or emits the result of a waiter. Otherwise it takes the tables.
 """
 
+from msgspec.structs import replace
+
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.limits import Limits
 
@@ -28,32 +30,32 @@ class LockState:
         return full(reason, limit, self.limit[limit])
 
     def grant(self, context: ApplyContext, waiter: Waiter) -> None:
-        lock = self.tables.remove_waiter(waiter)
-        unheard = tuple(listener.id for listener in waiter.listeners)
-        hold = lock.hold_of(waiter.owner)
-        if hold is not None and not self.tables.has_expired(hold):
-            result = self._share(hold, waiter, unheard)
-        else:
-            if hold is not None:
-                self.tables.remove_hold(hold)
-            result = granted(self.tables.add_hold(waiter, waiter.id, unheard))
+        hold = self.tables.remove_waiter(waiter).hold_of(waiter.owner)
         context.steps += 1
-        self.notify(context, waiter, waiter.listeners, result)
+        if hold is not None:
+            if not self.tables.has_expired(hold):
+                return self._share(context, waiter, hold)
+            self.tables.remove_hold(hold)
+        unheard = tuple(listener.id for listener in waiter.listeners)
+        self.notify(context, waiter, waiter.listeners, granted(self.tables.add_hold(waiter, waiter.id, unheard)))
 
-    def _share(self, hold: Hold, waiter: Waiter, requests: tuple[str, ...]) -> AcquireResult:
-        """Returns the result for a shared waiter whose owner already has the lock. A later request of that owner
-        has passed the waiter while the step limit delayed it (`wait_lists.is_waited_for`). The hold keeps its expiry,
-        on which that request relies."""
+    def _share(self, context: ApplyContext, waiter: Waiter, hold: Hold) -> None:
+        """Ends a shared waiter whose owner already has the lock. A later request of that owner has passed the waiter
+        while the step limit delayed it (`wait_lists.is_waited_for`). The hold keeps its expiry, on which that request
+        relies."""
         if hold.period != waiter.period:
-            return refusal_of(self.tables, "locked", waiter.key)
+            return self.notify(context, waiter, waiter.listeners, refusal_of(self.tables, "locked", waiter.key))
+        # That request may be a second attempt with the same id. Its node would take a second outcome for a grant to a
+        # client that has left, and would cancel the hold.
+        untold = tuple(listener for listener in waiter.listeners if listener.id not in hold.unheard)
         if waiter.value and not hold.value:
             hold = self.tables.change_value(hold, waiter.value)
         if hold.unheard:
             # The hold may end only if the clients of all its requests have disconnected.
-            unheard = tuple(dict.fromkeys((*hold.unheard, *requests)))
+            unheard = (*hold.unheard, *(listener.id for listener in untold))
             unheard = unheard if len(unheard) <= self.limit["listeners_max"] else ()
             hold = self.tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
-        return granted(hold)
+        self.notify(context, replace(waiter, listeners=untold), untold, granted(hold))
 
     def notify(
         self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], result: AcquireResult

@@ -224,6 +224,15 @@ class TestWorkPerEntry:
         assert driver.cancel("last", "second")["cancelled"] is None
         assert driver.cancel("last", "last")["cancelled"] == "granted"
 
+    def test_second_attempt_that_passes_its_first_gets_one_outcome(self, driver, monkeypatch):
+        """A node proposes a request again if the outcome is unknown. It cancels a grant that no client waits for."""
+        second = self.pass_own_waiter(driver, monkeypatch, wait_ms=60_000, waiter="last")
+        assert driver.told()["last"] == second
+        self.grant_the_rest(driver)
+
+        assert driver.told() == {}
+        assert driver.held_by("last") == ["k"]
+
     def test_delayed_waiter_gets_a_new_hold_if_that_of_its_owner_has_expired(self, driver, monkeypatch):
         second = self.pass_own_waiter(driver, monkeypatch, ttl_ms=1)
         self.grant_the_rest(driver, after_ms=1)
