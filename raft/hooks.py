@@ -1,7 +1,7 @@
 """Defines what a Raft node needs from its application, besides the state machine, the disk and the transport.
 
-A node gets all of it when it is created, and nothing is replaced later. Optional listeners, of which there may be
-many, use `subscribe`, `Pulse` and `Queries` instead.
+A node gets all of it when it is created. Optional parts, which come and go, register themselves instead: with
+`subscribe`, `Pulse`, `Queries` or `Proposals.gate`.
 """
 
 from collections.abc import Callable

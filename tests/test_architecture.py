@@ -493,19 +493,6 @@ def test_only_compat_names_releases_by_commit():
     assert [name for name in naming if not within(name, "services.compat")] == []
 
 
-def test_a_result_is_searched_only_for_declared_fields():
-    """mypy does not check `"field" in result`."""
-    nodes = list(walk(modules_in("services", but=NO_PART_OF_A_NODE)))
-    classes = [it for _, it in nodes if isinstance(it, ast.ClassDef) and it.name.endswith("Result")]
-    fields = {line.target.id for each in classes for line in each.body if isinstance(line, ast.AnnAssign)}
-    tests = [it for _, it in nodes if isinstance(it, ast.Compare) and isinstance(it.ops[0], ast.In | ast.NotIn)]
-    keys = [it.left for it in tests if ast.unparse(it.comparators[0]) in ("result", "stored")]
-    searched = {key.value for key in keys if isinstance(key, ast.Constant) and isinstance(key.value, str)}
-
-    assert "waiting" in searched
-    assert searched - fields == set()
-
-
 def swallows(node: ast.AST) -> bool:
     """Returns whether the node is a bare `except`, or a handler that catches everything and does nothing."""
     everything = {"Exception", "BaseException"}

@@ -10,15 +10,17 @@ import pytest
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parent.parent
-#: `(service, correct code, misspelled code)`. The last two characters of a name are swapped.
+#: `(service, correct code, misspelled code)`.
 MISTAKES = {
     "lock query": ("lock", "machine.status(key)", "machine.statsu(key)"),
     "lock field": ("lock", 'result["cycle"]', 'result["cycel"]'),
     "lock optional field": ("lock", 'result.get("released", [])', 'result.get("releasde", [])'),
+    "lock searched field": ("lock", '"limit" in result', '"limti" in result'),
     "queue query": ("queue", "queries.describe(machine.store,", "queries.describe(machine.stoer,"),
     "queue field": ("queue", 'Raw(result["item"])', 'Raw(result["itme"])'),
     "cache query": ("cache", "coherence.store.statistics().tags", "coherence.store.statistisc().tags"),
     "cache field": ("cache", 'result["found"]', 'result["foudn"]'),
+    "cache searched field": ("cache", '"found" in result', '"fuond" in result'),
 }
 
 
