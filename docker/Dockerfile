@@ -24,7 +24,7 @@ RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirem
 COPY . /src/
 RUN /opt/mufakat/bin/pip install --no-index --no-deps --no-build-isolation /src \
     && /opt/mufakat/bin/pip uninstall --quiet --yes \
-        hatchling packaging pathspec pluggy tomlkit trove-classifiers setuptools pip
+        editables hatchling packaging pathspec pluggy tomlkit trove-classifiers setuptools pip
 
 
 FROM ${MUFAKAT_BASE_IMAGE}

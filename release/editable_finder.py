@@ -1,4 +1,5 @@
-"""Finds the server's packages in a clone. An editable installation runs a copy of this file when Python starts.
+"""Finds the packages of the server and the library in a clone.
+An editable installation runs a copy of this file when Python starts.
 
 The clone's root is not put on Python's path, because its `common`, `raft`, `docker` and `tests` could hide the
 packages of an application.
@@ -7,8 +8,11 @@ packages of an application.
 import sys
 from importlib.machinery import ModuleSpec, PathFinder
 
-#: `services` is listed for the public module `services.world.world`.
-PACKAGES = ("mufakat_server", "services")
+#: The folder of each package in the clone. `services.world` is listed in case an application has its own `services`.
+FOLDERS = {
+    "mufakat_server": "", "services": "", "services.world": "/services", "mufakat": "/clients/python",
+    "mufakat_cli": "/clients/python",
+}  # fmt: skip
 
 
 class CloneFinder:
@@ -16,7 +20,7 @@ class CloneFinder:
         self._root = root
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return PathFinder.find_spec(name, [self._root]) if name in PACKAGES else None
+        return PathFinder.find_spec(name, [self._root + FOLDERS[name]]) if name in FOLDERS else None
 
 
 def install(root: str) -> None:

@@ -85,5 +85,5 @@ def _check_contents(project: Project, source: Path, wheel: Path) -> None:
     if wrong:
         raise ReleaseError(
             f"These files are missing or different in {wheel.name}: {', '.join(wrong)}. The build leaves out hidden "
-            "files and those that match .gitignore; see `tool.hatch.build` in pyproject.toml."
+            "files and build folders; see `tool.hatch.build` in pyproject.toml."
         )

@@ -163,7 +163,7 @@ def test_the_oldest_allowed_build_backend_builds_the_same_packages(clone, built,
     """`uv build` makes the archive, and then the wheel from it."""
     for project, expected in zip((SERVER, LIBRARY), built, strict=True):
         source = clone / project.folder
-        (backend,) = tomllib.loads((source / "pyproject.toml").read_text("utf-8"))["build-system"]["requires"]
+        backend, *_ = tomllib.loads((source / "pyproject.toml").read_text("utf-8"))["build-system"]["requires"]
         (tmp_path / "oldest.txt").write_text(backend.replace(">=", "=="))
 
         run(TOOLS / "uv", "build", "--build-constraint", "oldest.txt", "--out-dir", ".", source, cwd=tmp_path)
@@ -242,16 +242,28 @@ def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
 
 
 def test_an_editable_installation_exposes_only_the_public_packages(clone, tmp_path):
-    """Without `__init__.py`, the application's `services` would lose against any `services` on Python's path."""
-    python = install(tmp_path / "venv", "--editable", clone) / "bin" / "python"
-    names = ("mufakat", "mufakat_cli", PACKAGE, "services", "common", "raft", "release", "tests", "docker", "docs")
+    """Without `__init__.py`, the application's `services` would lose against any `services` on Python's path.
+    Python 3.11 reads `.pth` files in the encoding of the locale."""
+    clone = shutil.copytree(clone, tmp_path / "José", symlinks=True)
+    python = install(tmp_path / "venv", "--editable", clone, "--editable", clone / LIBRARY.folder) / "bin" / "python"
+    names = ("mufakat", "mufakat_cli", PACKAGE, "services", "common", "raft", "release", "tests", "examples", "docs")
     program = f"from importlib.util import find_spec; print(*filter(find_spec, {names}))"
     (tmp_path / "application" / "services").mkdir(parents=True)
     (tmp_path / "application" / "services" / "billing.py").touch()
 
     assert [*names[:4]] == run(python, "-c", program, cwd=tmp_path).split()
     run(python, "-c", "from services.world.world import mufakat_world", cwd=tmp_path)
-    run(python, "-c", "import services.billing", cwd=tmp_path / "application")
+    run(python, "-c", "import services.billing, services.world.world", cwd=tmp_path / "application")
+    run("env", "LC_ALL=C", python, "-c", "import mufakat, mufakat_server", cwd=tmp_path)
+
+
+def test_the_gitignore_of_an_enclosing_project_drops_no_file(clone, wheels, tmp_path):
+    (tmp_path / ".gitignore").write_text("lock/\n")
+    copy = shutil.copytree(clone / LIBRARY.folder, tmp_path / "vendor" / "library")
+
+    run(TOOLS / "pip", "wheel", "--no-deps", "--no-build-isolation", copy, cwd=tmp_path)
+
+    assert "mufakat_cli/lock/acquiring.py" in files_in(next(tmp_path.glob("*.whl")))
 
 
 def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, library, both):
