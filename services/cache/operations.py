@@ -151,7 +151,6 @@ async def renew(call: Call[CacheMachine], body: bodies.RenewBody) -> answers.Ren
     the lease ends two seconds later, unless it is renewed again.
     """
     key, lease_ms = bodies.key_of(call.context, body.key), bodies.lease_ms_of(body)
-    call.node()  # Raises if this node's cache data is damaged. In that case there is no `Renewals` to look up.
     left_ms = await call.context.parts[Renewals].renew(
         key, body.lease, lease_ms=lease_ms, wait_s=body.wait, deadline_ms=call.deadline_ms
     )

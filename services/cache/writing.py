@@ -46,7 +46,6 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
 async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) -> WriteResult:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
     serve the written values locally. Pass the total `size` of its keys, values and tags if it may be large."""
-    # This call raises if this node's cache data is damaged. In that case there is no `WriteBatcher` to look up.
     context, machine = call.context, call.node().machine
     write_batcher = context.parts[WriteBatcher]
     if size > (limits := limits_of(context)).command_bytes:

@@ -261,7 +261,6 @@ async def watch(call: Call[LockMachine], body: bodies.WatchQuery) -> AsyncIterat
     1,000 events behind, misses the changes in between.
     """
     key = bodies.key_of(body, call.context)
-    call.node()  # Raises if this node's lock data is damaged. In that case there is no `LockWatches` to look up.
     async with aclosing(call.context.parts[LockWatches].events(call, key, body.since)) as events:
         async for batch in events:
             yield batch

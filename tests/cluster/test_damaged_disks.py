@@ -50,6 +50,9 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     critical = [line for line in combined.log_records(victim) if line["level"] == "critical"]
     assert ".wal: damaged at byte" in reason and f"mufakat repair {victim}" in reason
     assert (status, refused["reason"]) == (503, "storage_failed")
+    renewal = {"key": "k", "lease": 1, "lease_ttl": 5}
+    for path, body in (("get", {"key": "k"}), ("mget", {"keys": ["k"]}), ("renew", renewal)):
+        assert call(port, f"/cache/{path}", body)[1]["reason"] == "storage_failed"
     assert ask(port, "/lock/acquire", {"key": "a", "client_id": "me"})[0] == 200
     assert set(call(port, "/health")[1]["groups"]) == {"lock", "queue"}
     assert ".wal: damaged at byte" in critical[-1]["problem"] and "repair" in critical[-1]["advice"]

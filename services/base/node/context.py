@@ -106,7 +106,10 @@ class NodeContext:
 
         Raises:
             RaftError: see `StartGate.wait`.
+            ApiError: 503, the group's data is damaged. The node then has no local parts of its service either.
         """
+        if group in self.damaged:
+            self.nodes[group]  # The lookup raises the error (`GroupNodes`).
         if group in self.starting:
             await self.starting[group].wait(deadline_ms)
 

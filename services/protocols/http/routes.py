@@ -206,7 +206,7 @@ async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any,
     """Runs the operation and returns its result and the encoded body, which is empty for a large answer. On any
     failure, runs the undo hook."""
     try:
-        if call.context.starting:
+        if call.context.starting or call.context.damaged:
             await call.context.wait_started(operation.group, call.deadline_ms)
         answer = await operation.carry_out(call, body)
         if call.has_large_answer:

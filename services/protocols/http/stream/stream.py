@@ -434,7 +434,7 @@ class Stream:
             body = await decode_large(memoryview(asked.body), operation.body, self.context)
         else:
             body = decode_body(bytes(asked.body), operation.body)
-        if self.context.starting:
+        if self.context.starting or self.context.damaged:
             await self.context.wait_started(operation.group, call.deadline_ms)
         answer = await operation.carry_out(call, body)
         return answer.body.decode() if type(answer) is Text else answer
