@@ -164,7 +164,7 @@ test-all:  ## run test, test-long and test-nightly
 test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespaces, and partition zones (as root)
 	$(BIN)/python -m pytest tests/deployment/test_manifests.py tests/deployment/*_pods.py
 
-test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one if possible (as root on Debian)
+test-docker: $(DEV) $(wildcard $(WHEELS))  ## run the tests that need a Docker engine; starts one if possible (as root on Debian)
 	@docker/with-engine.sh tests/docker/run.sh
 
 test-redis: $(DEV) $(REDIS_7_4)/bin/redis-server  ## compare with Redis 7.4 from conda-forge: MAMBA=micromamba|conda
