@@ -1,7 +1,7 @@
-"""Defines what a Raft node needs from its application, besides the state machine, the disk and the transport.
+"""Defines the callbacks that the application passes to a Raft node when it creates the node.
 
-A node gets all of it when it is created. Optional parts, which come and go, register themselves instead: with
-`subscribe`, `Pulse`, `Queries` or `Proposals.gate`.
+Optional parts can come and go while the node runs. They register themselves with `subscribe`, `Pulse`, `Queries` or
+`Proposals.gate`.
 """
 
 from collections.abc import Callable

@@ -149,6 +149,7 @@ class Call(ABC, Generic[MachineT]):
 
     def node(self) -> "Replica[MachineT]":
         """Returns this node's replica of the operation's group. Raises `ApiError` (503) if its data is damaged."""
+        # The table's type cannot depend on the group.
         return self.context.nodes[self.group]  # type: ignore[return-value]  # `cast` would add a call to each request
 
     def replicate(self, command: Command[ResultT], *, step: int = 0) -> Coroutine[Any, Any, ResultT]:

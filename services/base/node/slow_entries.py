@@ -11,8 +11,8 @@ logger = get_logger("services.node.entries")
 
 
 def log_slow_entry(node: Replica, entry: Entry, seconds: float) -> None:
-    """Nothing is logged during replay at startup: no client is delayed then, and large entries would flood the
-    output."""
+    """Logs the entry, except during the replay at startup. No client is delayed then, and large entries would flood
+    the output."""
     if node.is_loading:
         return
     logger.warning(

@@ -50,6 +50,6 @@ class Command(Struct, Generic[ResultT], frozen=True):
 
     @classmethod
     def handled_by(cls, handler: Callable[[ApplyContext, Self], ResultT]) -> tuple[type["Command"], Handler]:
-        """Returns an item for a state machine's table of handlers. The type checker compares the signature of
-        `handler` with this command and its result, which it cannot do in a dict literal."""
+        """Returns an item for a state machine's table of handlers. mypy then checks that `handler` takes this command
+        and returns its result type. A dict literal would hide a mismatch."""
         return cls, handler

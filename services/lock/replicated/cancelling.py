@@ -1,4 +1,4 @@
-"""Cancels lock requests whose client has disconnected, or whose node is absent.
+"""Cancels the lock requests of disconnected clients and of absent nodes.
 
 A request that still waits leaves its wait list. If the request was just granted, its *hold* (the grant of a key to an
 owner) ends, unless the owner may know about the hold through another request.

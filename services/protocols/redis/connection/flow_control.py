@@ -63,8 +63,8 @@ class FlowControl:
         return bool(self._budget.waiting) and self in self._budget.held
 
     def progress(self, *, is_serving: bool) -> tuple[object, int] | None:
-        """Returns the kind of the current transfer and the bytes transferred so far. Returns None if the server is
-        not waiting for the client. Used to detect slow clients."""
+        """Returns the kind of the current transfer and its byte count, by which the listener detects slow clients.
+        Returns None if the server is not waiting for the client."""
         if self in self._budget.waiting:
             return None
         is_paused = self._output.is_paused

@@ -167,7 +167,7 @@ class StagedChanges(Savepoints):
 
     @property
     def log_version(self) -> int:
-        return int(self.context.nodes[GROUP].machine.version)
+        return self.context.nodes[GROUP].machine.version
 
     def check_field_expiry(self) -> None:
         """Raises `RedisError` if some node may be unable to read a timed hash."""
