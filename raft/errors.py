@@ -11,6 +11,7 @@ RaftError
 │   └── Stopping          this node is shutting down
 ├── TooLarge              the command does not fit into a peer message, so it can never be executed
 ├── MembershipRefused     the membership change is not possible
+├── TransferFailed        the leadership did not move to the requested node
 └── OutcomeUnknown        the command may or may not have been executed
 """
 
@@ -60,6 +61,10 @@ class NotKnownToAll(NotDone):
 
 class MembershipRefused(RaftError):
     """The membership change is not possible in the current state. The message gives the reason."""
+
+
+class TransferFailed(RaftError):
+    """The leadership did not move to the requested node. The message gives the reason."""
 
 
 class Stopping(NotDone):

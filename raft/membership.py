@@ -16,13 +16,12 @@ from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from .config import NodeConfig
 from .core import voter_liveness
 from .core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
 from .core.membership import changed, with_member_details
 from .core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
 from .errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
-from .node_view import NodeView
+from .leadership import Transferring, hand_over
 from .peer_messages import MemberChange, MemberChangeReply, Transport
 from .versions import Versions
 
@@ -32,8 +31,6 @@ CHANGE_SECONDS_MAX = 8.0
 HANDOVER_SECONDS_MAX = 1.0
 #: Polling interval while a change waits to be proposed or committed.
 POLL_SECONDS = 0.01
-#: Polling interval while a leader waits for its leadership transfer to complete.
-HANDOVER_POLL_SECONDS = 0.005
 
 ADD = "add"
 REMOVE = "remove"
@@ -43,15 +40,12 @@ BIND = "bind"
 logger = get_logger("raft.membership")
 
 
-class _Node(NodeView, Protocol):
+class _Node(Transferring, Protocol):
     """The attributes of `RaftNode` that this module uses."""
 
-    config: NodeConfig
     versions: Versions
 
     def propose_configuration(self, configuration: Configuration) -> Index: ...
-
-    def transfer_leadership(self, to: NodeId) -> bool: ...
 
 
 class Membership:
@@ -221,26 +215,3 @@ def _check_address(current: Configuration, change: MemberChange, addresses: Mapp
                 f"the address {address} belongs to {other}, which is already a member. Use another address for "
                 f"{member}, or remove {other} first"
             )
-
-
-async def hand_over(node: _Node, within_seconds: float) -> bool:
-    """Transfers leadership to the connected voter with the highest match index (thesis 3.10), before this node
-    stops or leaves the group. Returns False if there is no such voter, or if the transfer takes too long."""
-    loop = asyncio.get_running_loop()
-    connected = node.connected_peers()
-    successors = [peer for peer in node.core.configuration.voters if peer in connected]
-    if not successors:
-        return False
-    best = max(successors, key=lambda peer: _match_index(node, peer))
-    if not node.transfer_leadership(best):
-        return False
-    give_up = loop.time() + within_seconds
-    while node.core.state.role is Role.LEADER and loop.time() < give_up:  # noqa: ASYNC110
-        # Poll, because every role change would otherwise have to set an event that only this function needs.
-        await asyncio.sleep(HANDOVER_POLL_SECONDS)
-    return node.core.state.role is not Role.LEADER
-
-
-def _match_index(node: _Node, peer: NodeId) -> int:
-    progress = node.core.progress.get(peer)
-    return progress.match_index if progress else 0

@@ -28,7 +28,8 @@ from .driver import Driver
 from .errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
 from .group_identity import ANY_LIFE, UNKNOWN_LIFE
 from .hooks import ServiceHooks, Timing
-from .membership import Membership, hand_over
+from .leadership import hand_over, transfer
+from .membership import Membership
 from .message_limits import COMMAND_BYTES_MAX, check_limits
 from .peer_messages import Beacon, PeerMessage, Transport
 from .post_replies import Posts
@@ -237,6 +238,10 @@ class RaftNode(Driver[StateMachineT]):
         self.reads.add(future, give_up_ms=self.now_ms() + self.config.leader_wait_ms, extension=extension)
         self.wake()
         return await future
+
+    async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
+        """See `raft.leadership.transfer`."""
+        return await transfer(self, self._transport, to)
 
     def may_serve_locally(self) -> bool:
         """Returns True if this node's read lease is valid, so it may serve cached values without asking the leader.

@@ -109,6 +109,13 @@ class MemberChangeReply(Struct, frozen=True, array_like=True, forbid_unknown_fie
     reason: str = ""
 
 
+class TransferReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The leader has started a transfer to `successor`, unless `refusal` gives a reason (`raft.leadership`)."""
+
+    successor: NodeId = ""
+    refusal: str = ""
+
+
 class Transport(Protocol):
     """Connects a node to its peers. The async methods raise ConnectionError or TimeoutError if no reply arrives."""
 
@@ -128,6 +135,9 @@ class Transport(Protocol):
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         """Sends a membership change to the leader."""
+
+    async def start_transfer(self, to: NodeId, successor: NodeId) -> TransferReply:
+        """Asks the leader `to` to transfer its leadership."""
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
         """Sends a service's query to the same service on a peer."""

@@ -41,6 +41,7 @@ from mufakat_server.raft.storage.incarnation import load_life, save_life, take_i
 from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.partition import Partition
 from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
@@ -228,7 +229,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     if CACHE in nodes:
         tasks.start("measure outages", context.parts[Outages].run())
     peers.start()
-    admission_client = JoinClient(peers.identity, peers.tls)
+    admission_client = JoinClient(peers.identity, peers.tls, peers.partition)
     for group, node in nodes.items():
         node.start()
         admission = _admission(context, node, incarnations[group], admission_client, peers)
@@ -321,6 +322,8 @@ def _peers(
         tls=None if context.encryption.peers is None else PeerTls(context.encryption.peers, settings.tls_optional),
     )
     prometheus.watch_links(context.metrics, peers.links)
+    context.metrics.mufakat_partitioned.watch(lambda: [((), peers.partition.is_active)])
+    context.parts[Partition] = peers.partition
     return peers
 
 

@@ -271,6 +271,9 @@ class Settings:
         "Additional host names that browsers and clients may use for this node, separated by commas.",
         lambda text: tuple(map(parse_host, parse_list(text))),
     )
+    allow_partitions: bool = _setting(
+        False, "If true, an admin can cut this node off from its peers (`mufakat partition`). Use it for tests only."
+    )
     cache_lease_ms: int = _setting(
         600,
         "Duration of the read leases that this node grants as the cache leader. Nodes may use different values.",

@@ -88,6 +88,7 @@ class Metrics:
     mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")
 
     mufakat_peer_connected = GaugeFamily("1 while this node has a connection to the peer", "peer")
+    mufakat_partitioned = GaugeFamily("1 while this node is cut off from its peers on request")
     mufakat_peer_round_trip_seconds = HistogramFamily("Time from sending a message to the peer to its reply", "peer")
     mufakat_peer_messages_dropped_total = CounterFamily(
         "Messages dropped because the peer was unreachable or too slow", "peer"

@@ -13,10 +13,15 @@ overwrite it (etcd's `async_storage_writes_append_aba_race`).
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 
+from msgspec.structs import replace
+
 from .types import Entry, Index, SnapshotMeta, Term
 
 #: Memory that an entry uses in addition to its data: the objects of its fields and its list slots.
 ENTRY_OVERHEAD_BYTES = 220
+#: Limits of `RaftLog.overwritten`: the number of entries, and the bytes that are kept of each entry's data.
+OVERWRITTEN_ENTRIES_MAX = 32
+OVERWRITTEN_DATA_BYTES_MAX = 64 << 10
 
 
 class RaftLog:
@@ -45,6 +50,7 @@ class RaftLog:
         self.durable_index: Index = self.last_index
         #: Highest index that was handed out to be written to disk.
         self.submitted_index: Index = self.last_index
+        self._overwritten: list[Entry] = []
 
     @property
     def first_index(self) -> Index:
@@ -133,6 +139,7 @@ class RaftLog:
         first = entries[0].index
         assert self.commit_index < first <= self.last_index + 1, "committed entries never change (paper 5.4)"
         if first <= self.last_index:
+            self._keep_overwritten(first)
             del self._entries[first - self.compacted_index - 1 :]
             del self._ends[first - self.compacted_index - 1 :]
             self.durable_index = min(self.durable_index, first - 1)
@@ -140,6 +147,17 @@ class RaftLog:
         self._entries.extend(entries)
         self.last_index = entries[-1].index
         self._count(entries)
+
+    def _keep_overwritten(self, first: Index) -> None:
+        start = first - self.compacted_index - 1
+        lost = self._entries[start : start + OVERWRITTEN_ENTRIES_MAX]
+        self._overwritten += (replace(entry, data=entry.data[:OVERWRITTEN_DATA_BYTES_MAX]) for entry in lost)
+        del self._overwritten[:-OVERWRITTEN_ENTRIES_MAX]
+
+    def overwritten(self) -> list[Entry]:
+        """Returns recent entries that another leader has replaced, for display. Their data may be cut off."""
+        # A later leader can restore an entry.
+        return [entry for entry in self._overwritten if self.term_at(entry.index) != entry.term]
 
     def conflict_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
         """Returns index and term of the last entry at or before `index` whose term is at most `term`.
@@ -198,6 +216,7 @@ class RaftLog:
             return
         term = self.term_at(drop_to)
         assert term is not None
+        self._overwritten = self.overwritten()
         self._base_bytes = self._bytes_up_to(drop_to)
         del self._entries[: drop_to - self.compacted_index]
         del self._ends[: drop_to - self.compacted_index]

@@ -44,6 +44,7 @@ from ..peer_messages import (
     PeerMessage,
     SnapshotChunk,
     SnapshotChunkReply,
+    TransferReply,
 )
 from ..reporting.observers import UNOBSERVED, Observers
 from .codec import (
@@ -51,14 +52,17 @@ from .codec import (
     decode,
     decode_change_reply,
     decode_chunk_reply,
+    decode_transfer_reply,
     encode,
     encode_change,
     encode_chunk,
     encode_for,
+    encode_transfer,
     take_frame,
 )
 from .endpoint import Endpoint, PeerTls
 from .identity import CLUSTER_HEADER, changing_headers, identity_frame
+from .partition import Partition
 from .send_queue import LANE_MAX, SendQueue
 from .stream import BINARY, TEXT, Stream
 from .timeouts import PeerTimeouts
@@ -123,12 +127,14 @@ class PeerLink:
         lives: Callable[[], Mapping[str, str]] = dict,
         cluster: ClusterId | None = None,
         timeouts: PeerTimeouts | None = None,
+        partition: Partition | None = None,
         observers: Observers = UNOBSERVED,
         tls: PeerTls | None = None,
     ) -> None:
         self.peer = peer
         self._endpoint = Endpoint(peer, url, tls)
         self._timeouts = timeouts or PeerTimeouts()
+        self._partition = partition or Partition(self._timeouts)
         self.url = url
         self._headers = headers
         self._lives = lives
@@ -167,6 +173,7 @@ class PeerLink:
             headers=self._headers,
             timeout=aiohttp.ClientTimeout(),
             ws_response_class=_Opened,
+            middlewares=(self._partition.filter_request,),
             # No DNS cache, because a peer can move to another IP address under the same name.
             connector=aiohttp.TCPConnector(socket_factory=self._new_socket, ttl_dns_cache=0),
         )
@@ -189,6 +196,8 @@ class PeerLink:
 
     def send(self, group: str, message: PeerMessage | Beacon) -> bool:
         """Sends a message by POST, or queues it for the next `flush`. Returns False if the message was dropped."""
+        if self._partition.is_armed:
+            self._partition.before_sending(message)
         if isinstance(message, RequestVote):
             return self._start_post(group, "request_vote", message)
         if isinstance(message, AppendEntries) and not self.supports_time:
@@ -326,6 +335,11 @@ class PeerLink:
         body = await self._ask(group, "members", encode_change(change), timeout_s, is_trust_needed=False)
         return self._decoded(decode_change_reply, body)
 
+    async def start_transfer(self, group: str, successor: NodeId) -> TransferReply:
+        """Asks the peer to transfer its leadership. Raises the same errors as `send_chunk`."""
+        body = await self._ask(group, "transfer", encode_transfer(successor), POST_TIMEOUT_S)
+        return self._decoded(decode_transfer_reply, body)
+
     async def inquire(self, group: str, question: bytes) -> bytes:
         """Sends the peer a query from a service, such as the cache. Raises the same errors as `send_chunk`."""
         return await self._ask(group, "inquiry", question, POST_TIMEOUT_S)
@@ -416,7 +430,7 @@ class PeerLink:
         stream = Stream(opened.transport, self._on_unexpected, on_writable=self.flush, is_initiator=True)
         self._stream = stream
         try:
-            with self._timeouts.watching(connection):
+            with self._timeouts.watching(connection), self._partition.watching(stream):
                 error = await stream.ended
             if error is not None:
                 sparse_log.info("stream broke", self.peer, peer=self.peer, error=str(error))

@@ -44,6 +44,7 @@ from ..peer_messages import (
     PeerMessage,
     SnapshotChunk,
     SnapshotChunkReply,
+    TransferReply,
 )
 from ..state_machine import FIRST_VERSION
 
@@ -206,9 +207,11 @@ def decode_frame(data: bytes | bytearray) -> list[tuple[str, PeerMessage | Beaco
     return [(group, _from_wire(each)) for group, each in _read_frame(data)]
 
 
-# Membership messages, which are sent by POST
+# Messages about members and leaders, which are sent by POST
 
-encode_change = encode_change_reply = pack_known
+encode_change = encode_change_reply = encode_transfer = encode_transfer_reply = pack_known
+decode_transfer: Callable[[bytes], str] = unpacker(str)
+decode_transfer_reply: Callable[[bytes], TransferReply] = unpacker(TransferReply)
 decode_change: Callable[[bytes], MemberChange] = unpacker(MemberChange)
 decode_change_reply: Callable[[bytes], MemberChangeReply] = unpacker(MemberChangeReply)
 decode_admission_request: Callable[[bytes], JoinRequest] = unpacker(JoinRequest)

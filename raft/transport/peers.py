@@ -23,12 +23,21 @@ from ..core.types import Configuration, NodeId
 from ..driver import TIMEOUTS_TOPIC
 from ..joining import OTHER_CLUSTER, JoinReply, JoinRequest
 from ..node import CONFIGURATION_TOPIC, RaftNode
-from ..peer_messages import Beacon, MemberChange, MemberChangeReply, PeerMessage, SnapshotChunk, SnapshotChunkReply
+from ..peer_messages import (
+    Beacon,
+    MemberChange,
+    MemberChangeReply,
+    PeerMessage,
+    SnapshotChunk,
+    SnapshotChunkReply,
+    TransferReply,
+)
 from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
 from .identity import CLUSTER_HEADER, Identity, PeerClaims, changing_headers, does_reply_count
+from .partition import Partition
 from .stream import SILENCE_MS
 from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
 
@@ -66,6 +75,7 @@ class Peers:
         self.identity = identity
         self.nodes = nodes
         self.timeouts = PeerTimeouts(silence_ms)
+        self.partition = Partition(self.timeouts)
         self.tls = tls
         self.links: dict[NodeId, PeerLink] = {}
         self._known = known
@@ -113,6 +123,7 @@ class Peers:
                 observers=self._observers,
                 is_trusted=self._is_trusted,
                 timeouts=self.timeouts,
+                partition=self.partition,
                 tls=self.tls,
             )
             link.start(self._on_failure)
@@ -204,6 +215,9 @@ class HttpTransport:
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         return await self._link(to).change_members(self._group, change)
 
+    async def start_transfer(self, to: NodeId, successor: NodeId) -> TransferReply:
+        return await self._link(to).start_transfer(self._group, successor)
+
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
         return await self._link(to).inquire(self._group, question)
 
@@ -220,13 +234,14 @@ class HttpTransport:
 class JoinClient:
     """Sends join requests, also to nodes to which this node has no link. The caller must call `close`."""
 
-    def __init__(self, identity: Identity, tls: PeerTls | None = None) -> None:
+    def __init__(self, identity: Identity, tls: PeerTls | None = None, partition: Partition | None = None) -> None:
         self._identity = identity
         self._tls = tls
         self._session = aiohttp.ClientSession(
             headers=identity.request_headers(),
             timeout=aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
             connector=aiohttp.TCPConnector(ttl_dns_cache=0),
+            middlewares=() if partition is None else (partition.filter_request,),
         )
 
     async def ask(self, group: str, id: NodeId, address: str, request: JoinRequest) -> JoinReply | None:

@@ -4,6 +4,7 @@
     POST /raft/{group}/append_entries    AppendEntries -> its reply
     POST /raft/{group}/install_snapshot  snapshot chunk -> the next offset, or the final Raft reply
     POST /raft/{group}/members           MemberChange for the leader -> its outcome
+    POST /raft/{group}/transfer          the id of a successor, sent to the leader -> TransferReply
     POST /raft/{group}/inquiry           a service's query or probe -> its reply (`raft.queries`)
     POST /raft/{group}/admission         JoinRequest -> JoinReply; also open to nodes that are not members
     GET  /raft/namesake                  200 if the sender is this process, else 409 (`raft.transport.duplicate_id`)
@@ -27,7 +28,7 @@ from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
 
-from .. import joining
+from .. import joining, leadership
 from ..core.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, RequestVote, RequestVoteReply
 from ..core.types import NodeId
 from ..disk import DiskClosed
@@ -42,10 +43,12 @@ from .codec import (
     decode_change,
     decode_chunk,
     decode_frame,
+    decode_transfer,
     encode,
     encode_admission_reply,
     encode_change_reply,
     encode_chunk_reply,
+    encode_transfer_reply,
 )
 from .endpoint import is_named
 from .identity import (
@@ -81,6 +84,8 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
 #: ReadIndex also counts but need not be listed: only a leader uses it, and a leader checks all requests in this way.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
+_Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
 logger = get_logger("raft.transport")
 #: Rate-limited log for events that a peer can trigger at any rate.
 sparse_log = SparseLog(logger)
@@ -98,15 +103,26 @@ class PeerListener:
         self.refused = 0
 
     def application(self) -> web.Application:
-        app = web.Application(client_max_size=MESSAGE_BYTES_MAX, middlewares=[_refuse_in_json])
+        app = web.Application(client_max_size=MESSAGE_BYTES_MAX, middlewares=[_refuse_in_json, self._filter])
         app.router.add_get("/raft/stream", self.stream)
         app.router.add_get(duplicate_id.PATH, self.check_duplicate_id)
         app.router.add_post("/raft/{group}/install_snapshot", self.install_snapshot)
         app.router.add_post("/raft/{group}/members", self.change_members)
+        app.router.add_post("/raft/{group}/transfer", self.start_transfer)
         app.router.add_post("/raft/{group}/inquiry", self.inquire)
         app.router.add_post("/raft/{group}/admission", self.admit)
         app.router.add_post("/raft/{group}/{operation}", self.call)
         return app
+
+    @web.middleware
+    async def _filter(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
+        """Drops the request if this node is partitioned."""
+        partition = self._peers.partition
+        if not partition.is_active:
+            return await handler(request)
+        await partition.wait_given_up()
+        request.protocol.force_close()
+        raise ConnectionResetError
 
     async def call(self, request: web.Request) -> web.Response:
         node = self._accepting_node(request)
@@ -149,6 +165,14 @@ class PeerListener:
             raise self._unreadable(error) from error
         return self._answer(encode_change_reply(await node.membership.change_here(change)))
 
+    async def start_transfer(self, request: web.Request) -> web.Response:
+        node = self._accepting_node(request)
+        try:
+            successor = decode_transfer(await request.read())
+        except WireError as error:
+            raise self._unreadable(error) from error
+        return self._answer(encode_transfer_reply(leadership.start_transfer(node, successor)))
+
     async def inquire(self, request: web.Request) -> web.Response:
         node = self._accepting_node(request)
         return self._answer(node.queries.answer_here(await request.read()))
@@ -187,7 +211,8 @@ class PeerListener:
         address = request.headers.get(ADDRESS_HEADER, "")
         self._peers.stream_opened(peer, claims, address, sends_lives=sends_lives)
         try:
-            with self._peers.timeouts.watching(transport.get_extra_info("socket")):
+            connection = transport.get_extra_info("socket")
+            with self._peers.timeouts.watching(connection), self._peers.partition.watching(stream):
                 await stream.ended
         finally:
             self._peers.stream_closed(peer, claims)
@@ -304,9 +329,7 @@ class PeerListener:
 
 
 @web.middleware
-async def _refuse_in_json(
-    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-) -> web.StreamResponse:
+async def _refuse_in_json(request: web.Request, handler: _Handler) -> web.StreamResponse:
     try:
         return await handler(request)
     except ConnectionResetError:

@@ -70,6 +70,8 @@ class Stream(asyncio.Protocol):
         self._unread = bytearray()
         #: True while the write buffer is above its high-water mark. The caller should stop writing.
         self.is_full = False
+        #: True if all frames are dropped in both directions (`raft.transport.partition`). Never reset.
+        self.is_muted = False
         self._loop = asyncio.get_running_loop()
         #: Completes when the connection is closed. The result is the error, or None.
         self.ended: asyncio.Future[BaseException | None] = self._loop.create_future()
@@ -92,7 +94,7 @@ class Stream(asyncio.Protocol):
     def write(self, kind: int, data: bytes | bytearray) -> None:
         """Writes a frame, even if `is_full` is set. Does nothing if the connection is closing."""
         size, transport = len(data), self._transport
-        if transport.is_closing():
+        if self.is_muted or transport.is_closing():
             return
         self._bytes_after_ping += size
         if size < 126:
@@ -108,7 +110,14 @@ class Stream(asyncio.Protocol):
         self.write(CLOSE, b"")
         self._transport.close()
 
+    def abort(self) -> None:
+        """Closes the connection now, and discards the buffered data."""
+        if not self.ended.done():
+            self._transport.abort()
+
     def data_received(self, data: bytes) -> None:
+        if self.is_muted:
+            return
         unread, transport = self._unread, self._transport
         unread += data
         while len(unread) >= 2 and not transport.is_closing():

@@ -57,7 +57,7 @@ _NAMES: dict[str, Read] = {
     **_rules(_nothing, "node.backups cache.eviction"),
     # The list operations filter their results by the token's prefixes. `queue.cancel_move` has its own check below.
     **_rules(_nothing, "lock.list queue.list queue.schedules cache.lines queue.cancel_move"),
-    **_rules(_nothing, "cache.largest cache.slowlog"),
+    **_rules(_nothing, "cache.largest cache.slowlog node.log"),
     **_rules(_lock, "lock.acquire lock.release lock.renew lock.force_release lock.validate lock.status lock.graph"),
     **_rules(_lock, "lock.history lock.watch"),
     "lock.acquire_many": lambda body: (name for each in body.locks for name in _lock(each)),

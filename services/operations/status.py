@@ -22,6 +22,7 @@ from mufakat_server.services.base.node.event_loop_pauses import RecentPauses
 from mufakat_server.services.base.version import VERSION
 
 from .overload import Overload, overload_of
+from .partitions import PartitionState, partition_of
 
 if TYPE_CHECKING:
     from mufakat_server.raft.reporting.status import NodeStatus
@@ -138,7 +139,9 @@ class Status(Answer, kw_only=True):
     has the number of entries that each other member lacks. It is a lower bound for a member that has never answered
     this leader. `disk_full` tells whether the disk is full. `known` is the highest [log version](design.md#versions)
     that this node supports. `version` is the one in use; all members support it. `election_timeout_ms` is the current
-    minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host)."""
+    minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host).
+    `partition` is as in the response of `/admin/partition`, or null. `partitions_allowed` tells whether the node
+    accepts that request."""
 
     id: str
     node: str
@@ -161,6 +164,8 @@ class Status(Answer, kw_only=True):
     warnings: list[str]
     pauses: RecentPauses
     overload: Overload | None
+    partition: PartitionState | None
+    partitions_allowed: bool
 
 
 @operations.answers("node.health", get("/health"), right="public")
@@ -219,6 +224,8 @@ async def status(call: Call, body: NoQuery) -> Status:
         warnings=warnings(context),
         pauses=pauses,
         overload=overload_of(pauses, statuses.values()),
+        partition=partition_of(context),
+        partitions_allowed=context.settings.allow_partitions,
     )
 
 
@@ -245,6 +252,10 @@ def is_alone(context: NodeContext) -> bool:
     return all(len(group.voters) + len(group.learners) <= 1 for group in groups)
 
 
+def role_name_of(role: Role) -> RoleName:
+    return _ROLE_NAMES[ROLE_NUMBERS[role]]
+
+
 def _nodes(context: NodeContext) -> list[tuple[str, "Replica"]]:
     """Returns the started replicas, in the order of the settings."""
     return [(group, context.nodes[group]) for group in context.settings.groups if group in context.nodes]
@@ -262,12 +273,11 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
 
 
 def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
-    number = ROLE_NUMBERS[found.core.role]
     return GroupHealth(
         id=context.node_id,
         node=context.node_id,
-        role=number,
-        role_name=_ROLE_NAMES[number],
+        role=ROLE_NUMBERS[found.core.role],
+        role_name=role_name_of(found.core.role),
         term=found.core.term,
         leader=found.core.leader or None,
         commit_index=found.core.commit_index,

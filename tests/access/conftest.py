@@ -8,7 +8,8 @@ from tests.cluster.tools import running_cluster
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("access"), {"MUFAKAT_AUTH_TOKENS": TOKENS_SETTING}) as cluster:
+    settings = {"MUFAKAT_AUTH_TOKENS": TOKENS_SETTING, "MUFAKAT_ALLOW_PARTITIONS": "true"}
+    with running_cluster(tmp_path_factory.mktemp("access"), settings) as cluster:
         yield cluster
 
 

@@ -26,10 +26,14 @@ REQUESTS = {
     "node.status": ("reader", {}),
     "node.metrics": ("reader", {}),
     "node.elections": ("reader", {}),
+    "node.log": ("reader", {"group": "lock"}),
     "node.history": ("reader", {}),
     "node.backups": ("reader", {}),
     "admin.members": ("admin", {}),
     "admin.change_members": ("admin", {"remove": {"id": "no-such-node"}}),
+    "admin.transfer_leader": ("admin", {"group": "lock", "to": "no-such-node"}),
+    "admin.partition": ("admin", {"seconds": 0.001, "at_next_write": True}),
+    "admin.heal": ("admin", {}),
     "admin.backup": ("admin", {"group": "lock"}),
     "admin.backup_parts": ("admin", {"group": "lock"}),
     "admin.hash": ("admin", {"group": "lock"}),
@@ -100,8 +104,8 @@ REQUESTS = {
     "queue.history": ("reader", {"queue": "@q"}),
     "cache.history": ("reader", {"prefix": "@"}),
 }
-#: A repair passes the access checks, and then fails because the cluster is healthy.
-FAILING = {"admin.repair": 400}
+#: These requests pass the access checks, and then fail: the cluster is healthy, and has no such node.
+FAILING = {"admin.repair": 400, "admin.transfer_leader": 409}
 
 
 def test_the_table_has_every_operation():

@@ -52,6 +52,13 @@ class Disk(Struct, frozen=True):
     total_bytes: int
 
 
+class PartitionReport(Struct, frozen=True):
+    """A partition that an admin has requested. `active` is False while it waits for the next write."""
+
+    active: bool
+    seconds_left: float
+
+
 class NodeReport(Struct, frozen=True):
     """The response of `/status`. Nodes of older releases may omit the fields that have a default."""
 
@@ -73,6 +80,7 @@ class NodeReport(Struct, frozen=True):
     #: The recent pauses of the event loop, and their cause if the node is overloaded.
     pauses: dict[str, Any] = {}
     overload: dict[str, Any] | None = None
+    partition: PartitionReport | None = None
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}

@@ -143,6 +143,10 @@ REFUSALS: dict[str, ErrorSpec] = {
         409, "This membership change is not possible. `GET /admin/members` lists the current members.",
         "The membership change is not possible. `detail` gives the reason.", facts=Membership,
     ),
+    "transfer_failed": ErrorSpec(
+        409, "The leadership did not move to the requested node. `GET /health` shows the leader.",
+        "The leadership did not move to the requested node. `detail` gives the reason.",
+    ),
     "too_large": ErrorSpec(413, "The request is too large. Send less data per request.", "The request is too large."),
     "unsupported_media_type": ErrorSpec(
         415, "The body must be JSON. Send the header `Content-Type: application/json`.",
@@ -223,6 +227,7 @@ _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
     errors.TooLarge: "too_large",
     errors.Stopping: "stopping",
     errors.MembershipRefused: "membership_refused",
+    errors.TransferFailed: "transfer_failed",
     errors.OutcomeUnknown: "outcome_unknown",
 }
 

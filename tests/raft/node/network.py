@@ -2,7 +2,7 @@
 
 import asyncio
 
-from mufakat_server.raft import joining
+from mufakat_server.raft import joining, leadership
 from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.group_identity import ANY_LIFE, may_be_the_same
 from mufakat_server.raft.joining import JoinReply, JoinRequest
@@ -100,6 +100,9 @@ class MemoryTransport:
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         return await self._network.reached(self._node, to).membership.change_here(change)
+
+    async def start_transfer(self, to: NodeId, successor: NodeId):
+        return leadership.start_transfer(self._network.reached(self._node, to), successor)
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
         return self._network.reached(self._node, to).queries.answer_here(question)

@@ -1,0 +1,119 @@
+"""Moves the leadership of a group to another voter (thesis 3.10). `raft.core.transfer` has the protocol.
+
+`hand_over` is for a leader that stops or leaves the group. `transfer` is for an operator, and works on any member.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from mufakat_server.common.telemetry.logs import get_logger
+
+from .config import NodeConfig
+from .core.types import NO_NODE, NodeId, Role
+from .errors import OutcomeUnknown, RaftError, TransferFailed
+from .node_view import NodeView
+from .peer_messages import TransferReply, Transport
+
+#: Polling interval while a transfer is in progress. With an event, every role change would have to set it.
+POLL_SECONDS = 0.005
+#: A requested transfer waits for this many election timeouts: for the successor to catch up, to win, and to be heard.
+TRANSFER_TIMEOUTS_MAX = 3
+
+logger = get_logger("raft.leadership")
+
+
+class Transferring(NodeView, Protocol):
+    """The attributes of `RaftNode` that this module uses."""
+
+    config: NodeConfig
+
+    def transfer_leadership(self, to: NodeId) -> bool: ...
+
+    def silence_ms(self, member: NodeId) -> int | None: ...
+
+    def why_no_leader(self) -> RaftError: ...
+
+
+async def hand_over(node: Transferring, within_seconds: float) -> bool:
+    """Transfers leadership to the connected voter with the highest match index. Returns False if there is no such
+    voter, or if the transfer takes too long."""
+    successors = _successors(node)
+    if not successors or not (node.core.transfer.to or node.transfer_leadership(successors[0])):
+        return False
+    return await _wait_until(lambda: node.core.state.role is not Role.LEADER, within_seconds)
+
+
+async def transfer(node: Transferring, transport: Transport, to: NodeId) -> tuple[NodeId, NodeId]:
+    """Makes `to` the leader. If `to` is `NO_NODE`, the leader chooses its successor. Returns the old and new leader.
+
+    The leader accepts no writes during a transfer, so a failed transfer is not repeated.
+
+    Raises:
+        TransferFailed: the leader has rejected the transfer, or the successor has not won in time.
+        OutcomeUnknown: the leader has not replied.
+        RaftError: there is no leader, or this node is closed.
+    """
+    core = node.core
+    await _wait_until(lambda: bool(core.state.leader or node.closed), node.config.leader_wait_ms / 1000)
+    leader = core.state.leader
+    if node.closed is not None or leader == NO_NODE:
+        raise node.closed or node.why_no_leader()
+    try:
+        reply = start_transfer(node, to) if leader == node.id else await transport.start_transfer(leader, to)
+    except (ConnectionError, TimeoutError) as error:
+        raise OutcomeUnknown(
+            f"the leader {leader} did not reply; it is unreachable, or its release is too old for this request"
+        ) from error
+    if reply.refusal:
+        raise TransferFailed(reply.refusal)
+    if reply.successor == leader:
+        return leader, leader
+    wait_seconds = TRANSFER_TIMEOUTS_MAX * core.timeouts.max_ms / 1000
+    await _wait_until(lambda: core.state.leader not in (NO_NODE, leader) or node.closed is not None, wait_seconds)
+    elected = core.state.leader
+    if elected == NO_NODE or node.closed is not None:
+        raise OutcomeUnknown(f"the transfer to {reply.successor} has begun, but this node has not seen its result")
+    if elected == leader or to not in (NO_NODE, elected):
+        raise TransferFailed(f"{reply.successor} did not take over in time, and {elected} is the leader; try again")
+    return leader, elected
+
+
+def start_transfer(node: Transferring, to: NodeId) -> TransferReply:
+    """Starts a requested transfer if this node is the leader."""
+    core = node.core
+    if core.state.role is not Role.LEADER:
+        return TransferReply(refusal=f"{node.id} has just lost the leadership; try again")
+    if pending := core.transfer.to:
+        is_same = to in (NO_NODE, pending)
+        return TransferReply(pending, "" if is_same else f"a transfer to {pending} is in progress; try again")
+    if to == node.id:
+        return TransferReply(to)
+    voters = core.configuration.voters
+    if to and to not in voters:
+        return TransferReply(refusal=f"{to} is not a voter of `{node.group}`; choose one of {', '.join(voters)}")
+    # A frozen node stays connected. A transfer to it would block all writes for an election timeout.
+    alive = [peer for peer in _successors(node) if (node.silence_ms(peer) or 0) <= core.timeouts.max_ms]
+    if to and to not in alive:
+        return TransferReply(refusal=f"{to} does not respond to the leader {node.id}; choose another node")
+    if not alive:
+        return TransferReply(refusal=f"no other voter of `{node.group}` responds; start or add one")
+    successor = to or alive[0]
+    node.transfer_leadership(successor)
+    logger.info("leadership transfer requested", group=node.group, to=successor)
+    return TransferReply(successor)
+
+
+def _successors(node: Transferring) -> list[NodeId]:
+    """Returns the connected voters. Those with the highest match index come first."""
+    connected, progress = node.connected_peers(), node.core.progress
+    voters = [peer for peer in node.core.configuration.voters if peer in connected]
+    return sorted(voters, key=lambda peer: -progress[peer].match_index if peer in progress else 0)
+
+
+async def _wait_until(is_done: Callable[[], bool], seconds: float) -> bool:
+    loop = asyncio.get_running_loop()
+    give_up = loop.time() + seconds
+    while not is_done() and loop.time() < give_up:  # noqa: ASYNC110 - see POLL_SECONDS
+        await asyncio.sleep(POLL_SECONDS)
+    return is_done()

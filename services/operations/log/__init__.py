@@ -1,0 +1,1 @@
+"""Shows the entries of a Raft log to people."""

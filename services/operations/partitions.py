@@ -1,0 +1,87 @@
+"""Implements `/admin/partition` and `/admin/heal`, which cut this node off from its peers and reconnect it.
+
+Both operations change only this process (`raft.transport.partition`), so they need no leader and no majority.
+"""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from mufakat_server.raft.transport.partition import Partition
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.api.operation import Operations, post
+from mufakat_server.services.base.node.context import NodeContext
+
+PARTITION_SECONDS_DEFAULT = 60
+PARTITION_SECONDS_MAX = 3_600
+
+operations = Operations()
+
+
+class PartitionBody(Struct, forbid_unknown_fields=True):
+    seconds: Annotated[
+        float, Meta(gt=0, le=PARTITION_SECONDS_MAX, description="the time from this request to the end")
+    ] = PARTITION_SECONDS_DEFAULT
+    at_next_write: Annotated[
+        bool, Meta(description="begin only when this node next sends a write to a peer, so that the write is lost")
+    ] = False
+
+
+class HealBody(Struct, forbid_unknown_fields=True):
+    """This operation has no fields."""
+
+
+class PartitionState(Struct):
+    """A partition that was requested. `active` is false while it waits for the next write."""
+
+    active: bool
+    seconds_left: float
+
+
+class Partitioned(Answer, kw_only=True):
+    """`partition` has `seconds_left`, and `active`, which is false while the partition waits for the next write."""
+
+    node: str
+    partition: PartitionState
+
+
+class Healed(Answer, kw_only=True):
+    """`healed` is false if this node had no partition."""
+
+    node: str
+    healed: bool
+
+
+@operations.answers("admin.partition", post("/admin/partition"), right="admin", example={"seconds": 30})
+async def partition(call: Call, body: PartitionBody) -> Partitioned:
+    """Cut this node off from all its peers, while clients still reach it.
+
+    The node drops messages silently. A second request sets a new end. The node needs `MUFAKAT_ALLOW_PARTITIONS`.
+    """
+    context = call.context
+    if not context.settings.allow_partitions:
+        raise refused(
+            "forbidden",
+            f"Partitions are disabled on {context.node_id}. On a test cluster, set MUFAKAT_ALLOW_PARTITIONS=true "
+            "and restart the node.",
+        )
+    context.parts[Partition].start(body.seconds, at_next_write=body.at_next_write)
+    state = partition_of(context)
+    assert state is not None
+    return Partitioned(node=context.node_id, partition=state)
+
+
+@operations.answers("admin.heal", post("/admin/heal"), right="admin")
+async def heal(call: Call, body: HealBody) -> Healed:
+    """End this node's partition."""
+    return Healed(node=call.context.node_id, healed=call.context.parts[Partition].heal())
+
+
+def partition_of(context: NodeContext) -> PartitionState | None:
+    found = context.parts.get(Partition)
+    seconds_left = None if found is None else found.seconds_left
+    if found is None or seconds_left is None:
+        return None
+    return PartitionState(found.is_active, round(seconds_left, 1))
