@@ -18,6 +18,7 @@ from tests.cluster.load import Clients
 from tests.cluster.tools import NODES, Cluster, mark, mufakat, patched_cluster, running, wait_until
 
 NO_REASON = "it recorded no reason; possible causes are SIGKILL or a crash of the interpreter"
+ABORTED = "Fatal Python error: Aborted"
 
 
 @pytest.fixture(scope="module")
@@ -154,8 +155,14 @@ def logged(**fields: object) -> str:
         ({"ExitCode": 0}, [logged(reason="it received SIGTERM", exit_code=0)], "it received SIGTERM"),
         ({"ExitCode": 1}, [logged(error="a: b", advice="do c", exit_code=1)], "a: b; do c"),
         ({"ExitCode": 1}, [logged(), "Traceback", "ImportError: x"], "its log ends with `ImportError: x`"),
-        ({"ExitCode": 134}, ["Fatal Python error: Aborted", "  File"], "the interpreter crashed (Aborted)"),
-        ({"ExitCode": 3}, ["Fatal Python error: Aborted", logged()], "its log does not show a reason"),
+        ({"ExitCode": 134}, [ABORTED, "  File"], "the interpreter crashed (Aborted)"),
+        ({"ExitCode": 3}, [ABORTED, logged(event="serving")], "its log does not show a reason"),
+        ({"ExitCode": 137}, [ABORTED, logged(event="the previous run did not stop cleanly")], "it received SIGKILL"),
+        # Other threads log while the interpreter reports the crash.
+        ({"ExitCode": 134}, [ABORTED, logged(), "  File", logged()], "the interpreter crashed (Aborted)"),
+        ({"ExitCode": 134}, [f"Fatal Python error: {logged()}", "Aborted"], "the interpreter crashed (Aborted)"),
+        ({"ExitCode": 134}, [ABORTED + logged(), "", "  File"], "the interpreter crashed (Aborted)"),
+        ({"ExitCode": 3}, [logged(key=f"\n{ABORTED}")], "its log does not show a reason"),
     ],
 )
 def test_the_end_of_a_container_is_explained(state, log, reason):

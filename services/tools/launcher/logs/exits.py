@@ -5,6 +5,7 @@ The end of the node's log may also have output of the Python interpreter, for ex
 import.
 """
 
+import re
 import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -24,7 +25,11 @@ SEARCHED_LINES = 400
 QUOTED_LENGTH_MAX = 200
 
 _NO_REASON = "its log does not show a reason"
-_CRASH = "Fatal Python error: "
+_CRASH = re.compile(r"^Fatal Python error: (.*)", re.MULTILINE)
+#: A JSON log record, which may begin in the middle of a line of the interpreter.
+_RECORD = re.compile(r'\{".*\}\n')
+#: Matches the records that prove that an earlier crash belongs to an earlier process.
+_OTHER_RUN = re.compile(r"\bserving\b|the previous run|exit_code")
 #: The signals that the interpreter reports after `_CRASH`.
 _CRASH_SIGNALS = {
     "Segmentation fault": "SIGSEGV",
@@ -97,9 +102,12 @@ def _output(log: Sequence[str]) -> list[str]:
 
 
 def _crash(log: Sequence[str]) -> Exit | None:
-    cause = next((line.removeprefix(_CRASH) for line in _output(log) if line.startswith(_CRASH)), None)
-    if cause is None:
+    # Other threads keep logging while one reports its crash. So records may interrupt or follow the report.
+    lines = [*takewhile(lambda line: not (LogLine.of("", line).written and _OTHER_RUN.search(line)), reversed(log))]
+    causes = _CRASH.findall(_RECORD.sub("", "".join(f"{line}\n" for line in reversed(lines))))
+    if not causes:
         return None
+    cause = causes[-1]
     # If no signal caused the fatal error, the interpreter ends itself with SIGABRT.
     number = getattr(signal, _CRASH_SIGNALS.get(cause, "SIGABRT"), None)
     return Exit(f"the interpreter crashed ({cause}); the log has its stack", number and SIGNAL_CODE_BASE + number)
