@@ -134,7 +134,7 @@ class Driver(ABC, Generic[StateMachineT]):
     def turn(self, now_ms: int, messages: Sequence[PeerMessage], lost_peers: Sequence[NodeId]) -> None:
         """Runs one turn. Hot path: most turns have little to do, so most steps are guarded by a cheap check."""
         core, state = self.core, self.core.state
-        term = state.term
+        term, leader_contact_ms = state.term, core.election.leader_contact_ms
         self.applier.turn_work = 0
         self.feed_completions(now_ms)
         if self.proposals.early:
@@ -150,7 +150,7 @@ class Driver(ABC, Generic[StateMachineT]):
         if core.log.last_index != self._last_index:
             self._on_log_changed(now_ms)
         if state.term != term:
-            self._on_term_changed()
+            self._on_term_changed(now_ms - leader_contact_ms)
         if self.proposals.arrived:
             self.proposals.feed(now_ms)
         if self.reads.count:
@@ -245,10 +245,15 @@ class Driver(ABC, Generic[StateMachineT]):
         # Messages leave the transport at the end of a turn.
         self.wake()
 
-    def _on_term_changed(self) -> None:
+    def _on_term_changed(self, leader_silence_ms: int) -> None:
         """Stops waiting for the old leader's replies. A pre-vote is no reason to do so: this node forgets its
-        leader, but a leader that was only slow still replies."""
-        self.proposals.on_leader_lost()
+        leader, but a leader that was only slow still replies.
+
+        A leader that was heard just now has usually transferred its leadership. It rejects the commands that are on
+        their way to it, and they then go to its successor. Without that wait, their outcome would be unknown.
+        """
+        if leader_silence_ms >= self.core.timeouts.min_ms // 2:
+            self.proposals.on_leader_lost()
         self.reads.ask_again()
 
     def _apply_committed(self, withheld: Withheld) -> None:

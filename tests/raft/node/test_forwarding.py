@@ -273,8 +273,26 @@ async def test_forwarded_command_survives_a_pre_vote_but_not_a_new_term():
     node.turn(2_001, [ForwardReply("x", "f", batch, 5, 2), AppendEntries("x", "f", 5, 2, 1, 5, 2, entries)], [])
     assert (None, False) == (first.exception(), second.done())
 
-    node.turn(2_002, [AppendEntries("y", "f", 6, 1, 2, 5, 2, ())], [])
+    node.turn(2_400, [AppendEntries("y", "f", 6, 1, 2, 5, 2, ())], [])
     assert isinstance(second.exception(), OutcomeUnknown)
+
+
+@pytest.mark.parametrize("is_rejected", [True, False])
+async def test_forwarded_command_waits_for_the_reply_of_a_leader_that_has_just_handed_over(is_rejected):
+    node, future = Waiting(0), asyncio.get_running_loop().create_future()
+    node.grow(after_ms=1)
+    node.proposals.add(Proposal(b"x", future, 5_000, 5_000))
+    node.turn(1_002, [], [])
+    node.turn(1_003, [AppendEntries("y", "f", 6, 1, 1, 5, 1, ())], [])
+    (first,) = [message for message in node.sent if isinstance(message, Forward)]
+    assert not future.done()
+
+    if is_rejected:
+        node.turn(1_004, [ForwardReply("x", "f", first.batch, 6, 0, REFUSED_NOT_LEADING)], [])
+        assert [message.to for message in node.sent if isinstance(message, Forward)] == ["x", "y"]
+    else:
+        node.turn(1_004, [], ["x"])
+        assert isinstance(future.exception(), OutcomeUnknown)
 
 
 async def test_deadline_keeps_only_its_own_forwarded_command_and_only_until_a_later_batch_is_answered():
