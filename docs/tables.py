@@ -166,6 +166,9 @@ def _promising(promise: str) -> Callable[[], Iterator[str]]:
 
 
 def _promise(operation: Operation) -> str:
+    if operation.name == "admin.transfer_leader":
+        # It needs a majority, but neither reads nor changes replicated data.
+        return ""
     if not set(operation.refuses) >= set(READ):
         return "look"
     is_backup = operation.name.startswith("admin.backup")

@@ -26,6 +26,8 @@ async def test_each_protocol_records_its_administrative_operations(site):
     await site.ask(ADMIN, "queue.purge", queue=queue)
     await site.stream(ADMIN, "lock.force_release", {"key": "never-held"})
     await site.http(ADMIN, "admin.repair")
+    await site.ask(ADMIN, "admin.partition", at_next_write=True)
+    await site.ask(ADMIN, "admin.heal")
     await site.sqs(ADMIN, "PurgeQueue", QueueUrl=site.queue_url("missing"))
     await redis.together(("select", 9), ("flushdb", "async"), ("multi",), ("swapdb", 8, 99), ("flushdb",), ("exec",))
     await site.http(ADMIN, "admin.backup", {"group": "lock"})
@@ -36,6 +38,8 @@ async def test_each_protocol_records_its_administrative_operations(site):
         ("admin", "http", "queue.purge", "ok"),
         ("admin", "stream", "lock.force_release", "not_held"),
         ("admin", "http", "admin.repair", "bad_request"),
+        ("admin", "http", "admin.partition", "ok"),
+        ("admin", "http", "admin.heal", "ok"),
         ("admin", "sqs", "PurgeQueue", "QueueDoesNotExist"),
         ("admin", "redis", "FLUSHDB", "ok"),
         ("admin", "redis", "SWAPDB", "error"),
@@ -45,7 +49,8 @@ async def test_each_protocol_records_its_administrative_operations(site):
     assert {(line["node"], line["address"]) for line in lines} == {("node1", "127.0.0.1")}
     assert lines[0]["request"] == {"queue": queue, "state": None, "background": False}
     assert lines[0]["response"] == {"ok": True, "purged": 1}
-    assert lines[4]["request"] == {"database": 9, "arguments": ["async"]}
+    assert lines[3]["request"] == {"seconds": 60, "at_next_write": True}
+    assert lines[6]["request"] == {"database": 9, "arguments": ["async"]}
     assert 0 < (datetime.now(UTC) - datetime.fromisoformat(lines[0]["timestamp"])).total_seconds() < 60
     assert "secret-of" not in json.dumps(lines)
 

@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mufakat_server.raft.core.log import ENTRY_OVERHEAD_BYTES, RaftLog
+from mufakat_server.raft.core.log import (
+    ENTRY_OVERHEAD_BYTES,
+    OVERWRITTEN_DATA_BYTES_MAX,
+    OVERWRITTEN_ENTRIES_MAX,
+    RaftLog,
+)
 from mufakat_server.raft.core.types import Entry, EntryKind, SnapshotMeta
 from tests.raft.core.replica import THREE, entries, entry
 
@@ -175,3 +180,28 @@ def test_a_hint_ends_at_the_compaction_point() -> None:
 
     assert log.conflict_hint(7, 2) == (5, 2)
     assert log.conflict_hint(4, 1) == (5, 2)
+
+
+def test_log_remembers_the_entries_that_were_overwritten_and_not_restored() -> None:
+    log = make_log(1, 2, 2)
+    log.append(entries(3, first=2))
+    assert log.overwritten() == list(entries(2, 2, first=2))
+
+    log.append(entries(2, 4, first=2))
+    log.take_unsubmitted()
+    log.on_durable(3)
+    log.commit_to(3)
+    log.take_committed(entries_max=3, bytes_max=1 << 20)
+    log.compact(meta(3, 4), retain_from=4)
+
+    assert [(each.index, each.term) for each in log.overwritten()] == [(3, 2), (2, 3)]
+
+
+def test_overwritten_entries_use_bounded_memory() -> None:
+    log, data = make_log(), bytes(2 * OVERWRITTEN_DATA_BYTES_MAX)
+    for term in (1, 2, 3):
+        log.append([Entry(index, term, 0, EntryKind.COMMAND, data) for index in range(1, 100)])
+
+    kept = [(each.term, len(each.data)) for each in log.overwritten()]
+
+    assert kept == [(2, OVERWRITTEN_DATA_BYTES_MAX)] * OVERWRITTEN_ENTRIES_MAX
