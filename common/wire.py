@@ -5,7 +5,9 @@ either returns a value or raises `WireError`. Bytes and strings keep their types
 types, including timestamps, are rejected. If the expected type is known, `unpacker` validates it while decoding.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import islice
 from typing import Any, NoReturn
 
 import msgpack
@@ -103,3 +105,49 @@ def unpacker(type: Any) -> Callable[[bytes | bytearray], Any]:
 def known_unpacker(type: Any) -> Callable[[bytes], Any]:
     """Like `unpacker`, but faster, and only for intact data that this program packed. Errors raise `Unreadable`."""
     return msgspec.msgpack.Decoder(type).decode
+
+
+class Packed:
+    """The value at the start of `data`, of which only the requested parts are decoded.
+
+    The data may be truncated or malformed. No method raises an error: a part that cannot be read counts as missing.
+    The work of a method is at most proportional to the size of `data`.
+    """
+
+    __slots__ = ("_data",)
+    _ERRORS = (ValueError, msgpack.UnpackException)
+
+    def __init__(self, data: bytes | memoryview) -> None:
+        self._data = memoryview(data)
+
+    def scalar(self) -> str | bytes | int | None:
+        """Returns the value if it has one of these types, and otherwise None."""
+        try:
+            value = self._reader(max_array_len=0, max_map_len=0, max_ext_len=0).unpack()
+        except self._ERRORS:
+            return None
+        return value if isinstance(value, str | bytes | int) else None
+
+    def length(self) -> int | None:
+        """Returns the number of items that the array declares, or None if the value is not an array."""
+        try:
+            return int(self._reader().read_array_header())
+        except self._ERRORS:
+            return None
+
+    def items(self) -> Iterator["Packed"]:
+        """Yields the items of an array. The first item that is truncated or malformed is the last one yielded."""
+        reader = self._reader()
+        with suppress(*self._ERRORS):
+            for _ in range(reader.read_array_header()):
+                yield Packed(self._data[reader.tell() :])
+                reader.skip()
+
+    def item(self, position: int) -> "Packed":
+        """Returns one item of an array, or a value without data if that item is missing."""
+        return next(islice(self.items(), position, None), Packed(b""))
+
+    def _reader(self, **limits: int) -> msgpack.Unpacker:
+        reader = msgpack.Unpacker(max_buffer_size=len(self._data) + 1, **limits)
+        reader.feed(self._data)
+        return reader

@@ -4,7 +4,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mufakat_server.common.wire import ITEMS_MAX, MESSAGE_BYTES_MAX, WireError, pack, pack_known, unpack, unpacker
+from mufakat_server.common.wire import (
+    ITEMS_MAX,
+    MESSAGE_BYTES_MAX,
+    Packed,
+    WireError,
+    pack,
+    pack_known,
+    unpack,
+    unpacker,
+)
 
 _SCALARS = (
     st.none()
@@ -92,3 +101,19 @@ def test_random_bytes_give_a_value_or_a_wire_error(data):
         unpack(data)
     except WireError as error:
         assert str(error)
+
+
+def test_the_start_of_a_truncated_value_can_be_read():
+    packed = Packed(pack(["put", [7, {"a": 1}, b"large value"], None])[:-5])
+    fields = packed.item(1)
+
+    assert (packed.length(), packed.item(0).scalar(), fields.length()) == (3, "put", 3)
+    assert [each.scalar() for each in fields.items()] == [7, None, None]
+    assert (packed.scalar(), packed.item(0).length(), packed.item(2).scalar()) == (None, None, None)
+
+
+@pytest.mark.parametrize("data", [b"", b"\xc1", b"\xa1\xff", b"\xdb\xff\xff\xff\xff", b"\xd6\xff1234", b"\xc7\0\1"])
+def test_a_malformed_value_counts_as_missing(data):
+    packed = Packed(data)
+
+    assert (packed.scalar(), packed.length(), list(packed.items())) == (None, None, [])
