@@ -5,11 +5,11 @@ then looks like a torn write.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..core.types import SnapshotMeta
+from ..core.types import Entry, SnapshotMeta
 from .errors import CorruptSnapshot, CorruptStorage, UnknownFormat
 from .files import REAL_FILES, Files
 from .reading import Recovered, read_directory
@@ -31,6 +31,9 @@ from .recovery import SEGMENT_SUFFIX, read_whole
 from .side_directories import is_side_directory
 from .snapshot_file import inspect
 from .snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
+
+#: Describes the content of an entry in one line. Only the services know what a command means.
+DescribeEntry = Callable[[Entry], str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,12 +107,14 @@ def verify(directory: Path, *, files: Files = REAL_FILES) -> Verification:
     return Verification(directory, found, tuple(notes))
 
 
-def dump(directory: Path, *, files: Files = REAL_FILES) -> Iterator[str]:
+def dump(
+    directory: Path, *, describe_entry: DescribeEntry = lambda entry: "", files: Files = REAL_FILES
+) -> Iterator[str]:
     """Yields a description of every file in the directory, with one line per log record or damaged range."""
     for name in files.names(directory):
         path = directory / name
         if name.endswith(SEGMENT_SUFFIX):
-            yield from _dump_segment(files, path)
+            yield from _dump_segment(files, path, describe_entry)
         elif name.endswith((SNAPSHOT_SUFFIX, SNAPSHOT_SUFFIX + DAMAGED_SUFFIX)):
             yield _dump_snapshot(files, path)
         else:
@@ -136,7 +141,7 @@ def _dump_snapshot(files: Files, path: Path) -> str:
     return f"{path.name}: {_meta(info.meta)}, {info.end.chunks} chunks of {info.end.size} bytes, id {info.id}"
 
 
-def _dump_segment(files: Files, path: Path) -> Iterator[str]:
+def _dump_segment(files: Files, path: Path, describe_entry: DescribeEntry) -> Iterator[str]:
     raw = read_whole(files, path)
     yield f"{path.name}: {len(raw)} bytes"
     try:
@@ -151,7 +156,7 @@ def _dump_segment(files: Files, path: Path) -> Iterator[str]:
     while position < end:
         record = read_record(raw, position, seed)
         if record is not None:
-            yield f"{position:>12}  {_describe(record)}"
+            yield f"{position:>12}  {_describe(record, describe_entry)}"
             position = record.end
         else:
             following = _next_intact(raw, position, seed) or end
@@ -166,13 +171,14 @@ def _next_intact(raw: bytes, position: int, seed: int) -> int | None:
     return None
 
 
-def _describe(record: Record) -> str:
+def _describe(record: Record, describe_entry: DescribeEntry) -> str:
     body = record.body
     try:
         if record.type == RecordType.ENTRY:
             entry = decode_entry(record)
             what = (
                 f"{entry.index}@{entry.term} {entry.kind.name} {len(entry.data)} bytes, time {entry.time_ms}"
+                f"  {describe_entry(entry)}"
             )
         elif record.type == RecordType.HARD_STATE:
             hard_state = decode_hard_state(body)

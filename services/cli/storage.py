@@ -165,13 +165,19 @@ def _note_skipped(found: Found) -> None:
 @wal_group.command("dump")
 @click.argument("directory", type=_DIRECTORY)
 def dump_command(directory: Path) -> None:
-    """Print every record in DIRECTORY, which is a node's data directory or a group's folder."""
+    """Print every record in DIRECTORY, which is a node's data directory or a group's folder.
+
+    Each log entry ends with a description, such as `lock.acquire A`. It has names, but never values.
+    """
+    from mufakat_server.services.operations.log.descriptions import describe_entry
+
     with reading_under(directory):
         found = found_in(directory)
         for each in found.groups:
             echo(f"{each}:")
-            for line in dump(each):
-                echo(line)
+            for line in dump(each, describe_entry=describe_entry):
+                # `echo` would rewrite a name that looks like a suggested command.
+                click.echo(line)
     _note_skipped(found)
 
 

@@ -65,7 +65,7 @@ async def read_log(call: Call, body: LogQuery) -> Log:
     log, state = node.core.log, node.core.state
 
     def described(entry: Entry, *, committed: bool) -> LogEntry:
-        return LogEntry(entry.index, entry.term, describe_entry(group, entry, call.prefixes), committed)
+        return LogEntry(entry.index, entry.term, describe_entry(entry, call.prefixes), committed)
 
     last = min(body.to or log.last_index, log.last_index)
     indexes = range(max(log.first_index, last - body.limit + 1), last + 1)
