@@ -41,7 +41,6 @@ from mufakat_server.raft.storage.incarnation import load_life, save_life, take_i
 from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
-from mufakat_server.raft.transport.partition import Partition
 from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
@@ -323,7 +322,7 @@ def _peers(
     )
     prometheus.watch_links(context.metrics, peers.links)
     context.metrics.mufakat_partitioned.watch(lambda: [((), peers.partition.is_active)])
-    context.parts[Partition] = peers.partition
+    context.partition = peers.partition
     return peers
 
 

@@ -7,7 +7,6 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mufakat_server.raft.transport.partition import Partition
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
@@ -67,21 +66,20 @@ async def partition(call: Call, body: PartitionBody) -> Partitioned:
             f"Partitions are disabled on {context.node_id}. On a test cluster, set MUFAKAT_ALLOW_PARTITIONS=true "
             "and restart the node.",
         )
-    context.parts[Partition].start(body.seconds, at_next_write=body.at_next_write)
-    state = partition_of(context)
-    assert state is not None
-    return Partitioned(node=context.node_id, partition=state)
+    assert context.partition is not None, "the client port opens after the start"
+    context.partition.start(body.seconds, at_next_write=body.at_next_write)
+    return Partitioned(node=context.node_id, partition=PartitionState(context.partition.is_active, body.seconds))
 
 
 @operations.answers("admin.heal", post("/admin/heal"), right="admin")
 async def heal(call: Call, body: HealBody) -> Healed:
     """End this node's partition."""
-    return Healed(node=call.context.node_id, healed=call.context.parts[Partition].heal())
+    found = call.context.partition
+    return Healed(node=call.context.node_id, healed=found is not None and found.heal())
 
 
 def partition_of(context: NodeContext) -> PartitionState | None:
-    found = context.parts.get(Partition)
-    seconds_left = None if found is None else found.seconds_left
-    if found is None or seconds_left is None:
+    found = context.partition
+    if found is None or (seconds_left := found.seconds_left) is None:
         return None
     return PartitionState(found.is_active, round(seconds_left, 1))

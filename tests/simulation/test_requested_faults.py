@@ -7,7 +7,6 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 
-from mufakat_server.raft.transport.partition import Partition
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.simulation.faults import Faults
 from tests.simulation.forked import forked
@@ -213,7 +212,7 @@ def test_an_impossible_transfer_names_the_cause(world):
 
 
 def run_with_requested_partitions(seed, group):
-    """Runs a seed of the simulation in which `Partition` isolates the nodes, instead of the network."""
+    """Runs a seed of the simulation in which the nodes isolate themselves, instead of the network."""
     cut_by_network, heal_world, started = Faults._cut_node, World.heal, []
 
     def heal(process, partition):
@@ -221,7 +220,7 @@ def run_with_requested_partitions(seed, group):
 
     def cut(faults, node=None):
         node = node or faults._any()
-        partition = node.context and node.is_running and node.context.parts.get(Partition)
+        partition = node.context and node.is_running and node.context.partition
         if not partition or node.is_frozen:
             return cut_by_network(faults, node)
         process = node.process

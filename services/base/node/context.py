@@ -24,6 +24,7 @@ from .parts import Parts
 from .tls_setup import Encryption
 
 if TYPE_CHECKING:
+    from mufakat_server.raft.transport.partition import Partition
     from mufakat_server.services.base.replicated.replica import Replica
 
     from .damaged import DamagedGroup
@@ -53,6 +54,8 @@ class NodeContext:
     disk_space: DiskSpace | None = None
     #: An error text if another node has the same id, otherwise empty.
     namesake: str = ""
+    #: Cuts this node off from its peers on request. None until the node starts.
+    partition: "Partition | None" = None
     serves_redis: bool = False
     #: Why the Redis port is closed although it is enabled, and how to open it.
     redis_problem: str | None = None
