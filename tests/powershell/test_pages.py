@@ -11,6 +11,7 @@ from shutil import which
 
 import pytest
 
+from tests.cluster.experiments import run_experiments
 from tests.cluster.tools import ROOT, running_cluster, wait_raised
 from tests.helpers import code_blocks
 from tests.powershell.shell import blocks_in, check_printed, paste
@@ -41,7 +42,7 @@ combined = pytest.mark.parametrize("cluster", ["combined"], indirect=True)
 
 
 def test_every_page_with_powershell_has_a_test_here():
-    assert {"README.md", "quickstart-windows.md", "http-clients.md", "cli.md"} == {*PAGES}
+    assert {"README.md", "quickstart-windows.md", "http-clients.md", "cli.md", "experiments.md"} == {*PAGES}
 
 
 def test_quickstart_prints_what_it_shows(cluster, tmp_path):
@@ -51,6 +52,11 @@ def test_quickstart_prints_what_it_shows(cluster, tmp_path):
 
     assert "Arya" in printed and "hello" in printed, printed
     check_printed(shown.replace("node2", leader), printed)
+
+
+def test_experiments_have_the_outcomes_that_the_page_shows(tmp_path):
+    with running_cluster(tmp_path / "home", {"MUFAKAT_ALLOW_PARTITIONS": "true"}, "separated") as cluster:
+        run_experiments(lambda line: paste(f"{ASK}\n{line}", tmp_path, cluster), "powershell")
 
 
 def test_readme_example_takes_a_lock(cluster, tmp_path):
