@@ -2,6 +2,7 @@
 
     entry, commands           entry point, and dispatch of a command line
     lock/, queue/, cache, ... the commands: their arguments and their output
+    control/                  the commands that partition nodes and transfer the leadership
     connection                finds the cluster and sends requests to it
     site                      queries every node and combines the responses
     reports                   interprets a node's `/status`; the server's launcher uses it, too
@@ -16,6 +17,12 @@
 This package is separate from the library package `mufakat`, because that package imports aiohttp, which is slow.
 """
 
+#: The commands in `control/`, which have their own heading in `mufakat --help`.
+CONTROL_COMMANDS = {
+    "partition": "Cut nodes off from their peers for a limited time.",
+    "heal": "End partitions.",
+    "transfer-leader": "Move the leadership of a group to another node.",
+}
 #: The client commands and their summaries in `mufakat --help`.
 COMMANDS = {
     "lock": "Acquire, release and inspect locks.",
@@ -26,6 +33,8 @@ COMMANDS = {
     "top": "Show how busy the cluster is, live.",
     "doctor": "Find problems in a cluster and suggest fixes.",
     "completion": "Print the completion script for a shell.",
+    **CONTROL_COMMANDS,
 }
 #: The module of each client command. It defines a click command named `command`.
 MODULES = {name: f"{__name__}.{name}{'.commands' if name in ('lock', 'queue') else ''}" for name in COMMANDS}
+MODULES |= {name: f"{__name__}.control.{name.replace('-', '_')}" for name in CONTROL_COMMANDS}

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, cast
 
 import click
 
-from . import COMMANDS, MODULES
+from . import COMMANDS, CONTROL_COMMANDS, MODULES
 from .errors import SERVER_HINT, CommandFailed
 
 #: Entry point group in which the server package registers its commands, as one click group.
@@ -157,7 +157,9 @@ class AllCommands(click.CommandCollection):
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands for data"):
-            formatter.write_dl([*COMMANDS.items()])
+            formatter.write_dl([each for each in COMMANDS.items() if each[0] not in CONTROL_COMMANDS])
+        with formatter.section("Commands for partitions and leaders"):
+            formatter.write_dl([*CONTROL_COMMANDS.items()])
         if self._server is not None:
             others = {name: each for name, each in self._server.commands.items() if name not in COMMANDS}
             with formatter.section("Commands that run a cluster"):

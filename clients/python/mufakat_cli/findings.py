@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .output import in_bytes, seconds
-from .reports import NodeReport, describe_too_old
+from .reports import NodeReport, describe_partition, describe_too_old, groups_losing_majority, isolated
 from .site import Member, NodeResponses, NoResponse, leader_of, members_of, reports_of
 from .version import differing
 
@@ -99,15 +99,20 @@ def findings_of(
     """
     members, responses = members_of(status), reports_of(status)
     too_new = dict.fromkeys(group for report in responses.values() for group in report.needed_releases)
+    # A requested partition is reported instead of its symptoms, whose advice would be wrong.
+    cut = isolated(responses)
+    stopped = groups_losing_majority(responses, cut)
+    explained = {*too_new, *stopped}
     return [
         *chain(
+            _partitions(responses, stopped),
             _groups_down(members, groups),
             _too_old(too_new, members, responses),
             # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
-            _leaders([member for member in members if member.group not in too_new]),
+            _leaders([member for member in members if member.group not in explained]),
             _nodes_down(status, members, responses, groups),
-            _disconnected_from_leader(responses),
-            _not_ready(members, responses),
+            _disconnected_from_leader({node: each for node, each in responses.items() if node not in cut}),
+            _not_ready(members, responses, cut, stopped),
             _overloads(responses),
             _redis_ports(responses),
             _disks(responses),
@@ -117,13 +122,21 @@ def findings_of(
             _single_voter(members),
             _authentication(responses, addresses),
             _versions(responses),
-            _elections(elections, responses),
+            _elections(elections, responses, {member.group for member in members if member.node in cut}),
             _clocks(elections),
             _long_jobs(queues),
             _blocked_schedules(schedules, queues),
             _dead_letters(queues),
         )
     ]
+
+
+def _partitions(responses: Reports, stopped: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
+    sentences = [f"{node} {text}." for node, report in responses.items() if (text := describe_partition(report))]
+    for group, missing in stopped.items():
+        sentences.append(f"`{group}` rejects all requests: it has no majority without {', '.join(missing)}.")
+    if sentences:
+        yield Finding(" ".join(sentences), "`mufakat heal` ends the partition.")
 
 
 def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[Finding]:
@@ -208,9 +221,14 @@ def _address_advice(node: str, responses: Reports) -> str:
     return f"If {address} is not its address: {again}."
 
 
-def _not_ready(members: Sequence[Member], responses: Reports) -> Iterator[Finding]:
+def _not_ready(
+    members: Sequence[Member], responses: Reports, cut: Collection[str], stopped: Collection[str]
+) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
     for member in members:
+        # A member without a report of its group has damaged data, which a partition does not explain.
+        if member.known and (member.node in cut or member.group in stopped):
+            continue
         if member.node in responses and member.group in responses[member.node].needed_releases:
             continue
         # `_leaders` already reports a group without a leader, but not a wrong node id as its cause.
@@ -337,7 +355,7 @@ def _versions(responses: Reports) -> Iterator[Finding]:
         yield Finding(what, "Upgrade all nodes to the newest release.")
 
 
-def _elections(elections: NodeResponses, responses: Reports) -> Iterator[Finding]:
+def _elections(elections: NodeResponses, responses: Reports, partitioned: Collection[str]) -> Iterator[Finding]:
     counts: dict[str, set[int]] = {}
     for response in [each for each in elections.values() if isinstance(each, dict)]:
         since = response["now"] - ELECTIONS_SECONDS
@@ -345,11 +363,13 @@ def _elections(elections: NodeResponses, responses: Reports) -> Iterator[Finding
             lately = {each["term"] for each in known["elections"] if each["began_at"] > since}
             counts.setdefault(group, set()).update(lately)
     for group, terms in counts.items():
-        if len(terms) >= ELECTIONS_MANY:
+        if len(terms) >= ELECTIONS_MANY and group not in partitioned:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
             why = "A node or the network is overloaded, or nodes are crashing."
             if slow := [node for node in _overloaded(responses) if group in responses[node].groups]:
                 why = f"The pauses of {', '.join(slow)} are a likely cause."
+            elif any(report.partitions_allowed for report in responses.values()):
+                why += " Requested partitions and transfers also cause elections."
             yield Finding(what, f"{why} See `mufakat watch`.")
 
 

@@ -4,10 +4,10 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 from msgspec.json import Decoder
 
-from .output import NONE, in_bytes
+from .output import NONE, in_bytes, seconds
 
 #: Releases up to log version 7 have no field `too_new` in `/status`. They report data from a newer release as
 #: damaged, with a reason in `not_ready` that ends with this text.
@@ -81,6 +81,8 @@ class NodeReport(Struct, frozen=True):
     pauses: dict[str, Any] = {}
     overload: dict[str, Any] | None = None
     partition: PartitionReport | None = None
+    #: None if the node's release has no partitions.
+    partitions_allowed: bool | None = None
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}
@@ -142,6 +144,33 @@ def describe_too_old(reports: Mapping[str, NodeReport], node_ids: Collection[str
     )
 
 
+def describe_partition(report: NodeReport) -> str:
+    """Returns a phrase that follows the node's name, such as "is partitioned ...", or "" without a partition."""
+    if report.partition is None:
+        return ""
+    left = seconds(report.partition.seconds_left)
+    if report.partition.active:
+        return f"is partitioned from its peers on request, for another {left}"
+    return f"will be partitioned from its peers on request, if it sends a write within {left}"
+
+
+def isolated(reports: Mapping[str, NodeReport]) -> list[str]:
+    """Returns the nodes whose partition has begun."""
+    return [node for node, report in reports.items() if report.partition and report.partition.active]
+
+
+def groups_losing_majority(reports: Mapping[str, NodeReport], cut: Collection[str]) -> dict[str, list[str]]:
+    """Returns the groups in which a majority responds, but not without the nodes in `cut`, each with these voters."""
+    losing = {}
+    for group, state in latest_reports(reports.values()).items():
+        responding = [node for node in state.voters if node in reports]
+        missing = [node for node in responding if node in cut]
+        # A group with one voter needs no peer.
+        if len(state.voters) > 1 and len(responding) - len(missing) <= len(state.voters) // 2 < len(responding):
+            losing[group] = missing
+    return losing
+
+
 def status_cells(membership: str, state: GroupReport | None) -> tuple[object, ...]:
     """Returns the cells of `mufakat status` from ROLE to LOG."""
     if state is None:
@@ -174,6 +203,7 @@ def status_of_node(
         "disk_free_bytes": report.disk.free_bytes if report and report.disk else None,
         "reasons": reasons,
         "exit": exit,
+        "partition": structs.asdict(report.partition) if report and report.partition else None,
         "status": {
             group: {"member": membership or None, **fields(group, "lag", "log_bytes", "version", "known")}
             for group, membership in memberships.items()

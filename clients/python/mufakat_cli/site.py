@@ -17,7 +17,7 @@ from aiohttp import WSServerHandshakeError
 from msgspec import convert
 
 from mufakat._arguments import ssl_context_for
-from mufakat._connection.link import NodeLost, Unreachable
+from mufakat._connection.link import Answer, NodeLost, Unreachable
 from mufakat._connection.other_clusters import OtherCluster, check_cluster
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
@@ -122,6 +122,16 @@ class Site:
             # The gateway itself does not respond, so it cannot relay. Try another node.
             await asyncio.gather(gateway.close(), *(each.close() for each in self._streams.values()))
         return [{node: found[index] for node, found in answers.items()} for index in range(len(operations))]
+
+    async def ask_one(self, node: str, operation: str, body: Mapping[str, object], seconds: float) -> Answer:
+        """Calls an operation on a node that has responded to `ask_all`. Returns the response, with any status.
+
+        Raises:
+            NodeLost: the node did not respond. It may have executed the request.
+        """
+        gateway = self._gateway
+        stream = gateway if gateway is not None and node == gateway.node else self._streams[node]
+        return await stream.ask(operation, body, None, seconds)
 
     async def _ask(
         self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any], via: str = ""

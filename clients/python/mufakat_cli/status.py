@@ -14,7 +14,7 @@ from .advice import advice
 from .connection import Cluster, with_cluster_and_json
 from .live import repeat, watch_option
 from .output import print_table, visible
-from .reports import NodeReport, status_cells, status_of_node
+from .reports import NodeReport, describe_partition, status_cells, status_of_node
 from .site import Member, NodeResponses, Site, members_of, reports_of
 from .version import differing
 
@@ -50,6 +50,9 @@ def _print(responses: NodeResponses) -> None:
     members, reports = members_of(responses), reports_of(responses)
     rows = [(each.node, each.group, each.state, *status_cells(each.membership, each.known)) for each in members]
     print_table(HEADINGS, rows)
+    for node, report in reports.items():
+        if partition := describe_partition(report):
+            click.echo(visible(advice(f"{node} {partition}. `mufakat heal` ends the partition.")))
     reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
     for reason in dict.fromkeys(reasons):
         click.echo(visible(advice(reason)))

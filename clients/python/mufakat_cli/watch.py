@@ -73,16 +73,19 @@ class WatchView:
         from rich.text import Text
 
         from .elections import render_election
-        from .site import members_of
+        from .reports import describe_partition
+        from .site import members_of, reports_of
 
         members = members_of(sample.status)
+        partitions = {node: describe_partition(report) for node, report in reports_of(sample.status).items()}
         rows = []
         for member in members:
             known = member.known
             role = (known.role if known else NONE) if member.state in ("running", "unready") else member.state
             style = STYLES.get(member.state, STYLES.get(role, ""))
             figures = (known.term, known.applied_index, known.lag, in_bytes(known.log_bytes)) if known else [NONE] * 4
-            rows.append((member.group, member.node, Text(role, style), *figures, visible(member.why)))
+            why = partitions.get(member.node) or member.why
+            rows.append((member.group, member.node, Text(role, style), *figures, visible(why)))
         parts: list[RenderableType] = [table(("GROUP", "NODE", "ROLE", "TERM", "APPLIED", "LAG", "LOG", ""), rows)]
         if sample.elections:
             last = sample.elections[0]

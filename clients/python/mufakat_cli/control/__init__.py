@@ -1,0 +1,1 @@
+"""The commands `mufakat partition`, `heal` and `transfer-leader`, which control Raft on a running cluster."""
