@@ -33,7 +33,7 @@ EndReason = Literal["no_leader", "no_quorum", "storage_failed", "stopping"]
 
 
 class Written(Answer, kw_only=True):
-    """The write succeeded. This node now caches the line in the MESI state M (modified)."""
+    """The write succeeded. This node now has the line in the MESI state M, or I if `keep_copy` was false."""
 
     version: int
     state: State

@@ -53,12 +53,13 @@ class ItemBody(Struct, forbid_unknown_fields=True):
 
 class PutBody(ItemBody, forbid_unknown_fields=True):
     lease: Annotated[Token | None, Meta(description="the fill lease under which the value was computed")] = None
+    keep_copy: Annotated[bool, Meta(description="false: no node caches the value until it is read")] = True
 
 
 class PutManyBody(Struct, forbid_unknown_fields=True):
     items: Annotated[
         list[ItemBody],
-        Meta(min_length=1, max_length=KEYS_MAX, description="up to 1,000, with the put fields except `lease`"),
+        Meta(min_length=1, max_length=KEYS_MAX, description="up to 1,000 puts, without `lease` and `keep_copy`"),
     ]
 
 

@@ -112,7 +112,7 @@ async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written
     """Write a value. With `if_version`, write only if the key has that version."""
     context = call.context
     key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
-    command = Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease)
+    command = Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease, body.keep_copy)
     return done_of(await write(call, command, len(key) + len(value)), answers.Written)
 
 

@@ -13,10 +13,11 @@ from typing import Any, overload
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.shielding import shield
-from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Reserved
+from mufakat_server.raft.errors import NoLeader, NotKnownToAll, OutcomeUnknown, Reserved
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
+from mufakat_server.services.base.replicated.versions import since
 
 from . import GROUP
 from .local.coherence import Coherence
@@ -53,7 +54,7 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
     if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:
         return _on_result(context, command, await _write_in_pieces(call, command))
     store = machine.inner.store
-    is_plain = type(command) is Put and command.if_version is None and command.lease is None
+    is_plain = type(command) is Put and command.if_version is None and command.lease is None and command.keep_copy
     # During a large commit, the leader may hold back the write of one key, and with it the whole batch.
     may_batch = is_plain and call.given_key is None and store.large is None and not call.is_behind_others()
     while True:
@@ -73,6 +74,9 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
 
 async def _write_in_pieces(call: Call[CacheMachine], command: WriteCommand) -> WriteResult:
     """Only the last entry has an effect, so only that one has the idempotency key."""
+    # `propose` checks only the pieces, and cannot see the command inside them.
+    if since(command) > call.node().machine.version:
+        raise NotKnownToAll
     for part in in_pieces(call.context.new_waiter_id(), command):
         if isinstance(part, Joined):
             joined = part

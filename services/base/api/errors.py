@@ -178,7 +178,7 @@ REFUSALS: dict[str, ErrorSpec] = {
         "The group has no leader at the moment. Not executed: retry.", 1,
     ),
     "no_quorum": ErrorSpec(
-        503, "The leader cannot reach a majority of the nodes, so the request was not executed. Retry it.",
+        503, "A majority of the nodes is unreachable, so the request was not executed. Retry it.",
         "A majority of the nodes is unreachable. Not executed: retry.", 1,
     ),
     "storage_failed": ErrorSpec(

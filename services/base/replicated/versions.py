@@ -54,7 +54,8 @@ from .command import Command, CommandResult
 #:    11   queue: `Fire.headers`; the rules `RUNNING_SINCE` and `SKIPPED_RUNS_SINCE`
 #:    12   cache: `RenewLeases`, `Incr.initial_ttl_ms`
 #:         lock: `keep_ms` of `CancelWaits` and `DropWaiters`; `Acquire.value`
-KNOWN = 12
+#:    13   cache: `Put.keep_copy`
+KNOWN = 13
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8

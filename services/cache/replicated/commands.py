@@ -75,11 +75,12 @@ class Put(Command[WriteResult], frozen=True):
     """Writes one value. A `ttl_ms` of None means no expiry.
 
     With `if_version`, the key must have that version; 0 means that it must be missing. With `lease`, the fill lease
-    with that token must still be valid.
+    with that token must still be valid. If `keep_copy` is False, the line has no holder until it is read.
     """
 
     OP: ClassVar[str] = "put"
-    ADDED: ClassVar[dict[str, Any]] = {"tags": (), "lease": None}
+    ADDED: ClassVar[dict[str, Any]] = {"tags": (), "lease": None, "keep_copy": True}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_copy": 13}
     key: str
     value: bytes
     node: str
@@ -87,6 +88,7 @@ class Put(Command[WriteResult], frozen=True):
     if_version: int | None = None
     tags: tuple[str, ...] = ()
     lease: int | None = None
+    keep_copy: bool = True
 
 
 class PutMany(Command[WriteResult], frozen=True):

@@ -43,7 +43,7 @@ class Event(Enum):
     OWN_FILL_SHARED = "own fill, shared"
     #: Another node read the line and was not a holder before.
     OTHER_FILL = "other fill"
-    #: The line was deleted, expired, evicted or invalidated by a tag.
+    #: The line was deleted, expired, evicted, invalidated by a tag, or written by a node that keeps no copy.
     DROP = "drop"
 
 

@@ -37,11 +37,12 @@ def live(store: LineStore, context: ApplyContext, key: str) -> Line | None:
     return line
 
 
-def write(store: LineStore, context: ApplyContext, written: Iterable[Written], node: str) -> None:
-    """Stores these lines, and gives `node` the MESI state M (modified) of each."""
+def write(store: LineStore, context: ApplyContext, written: Iterable[Written], node: str | None) -> None:
+    """Stores these lines, and gives `node` the MESI state M (modified) of each. With None, they have no holder."""
     lines, index, time_ms = store.lines, context.index, context.time_ms
     # A write makes `node` the only holder, whatever the holders were.
-    after, transitions = store.directories.empty.after_write(node), []
+    after = store.directories.empty if node is None else store.directories.empty.after_write(node)
+    transitions = []
     for new in written:
         key, tags, expires_at, sweep_at = new.key, new.tags, new.expires_at, None
         old = lines.parts[hash(key) & PART_MASK].get(key) or lines.pinned.get(key)

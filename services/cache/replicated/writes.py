@@ -8,7 +8,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from . import eviction, line_changes
 from .commands import Delete, Incr, Put, PutMany
 from .conditional_writes import mismatch, version_of
-from .directory import M
+from .directory import I, M
 from .eviction_policies import EXPIRING, PERMANENT, PERMANENT_CATEGORIES, PLAIN
 from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Written
@@ -37,10 +37,10 @@ def put(store: LineStore, context: ApplyContext, command: Put) -> WriteResult:
     # A fill only caches existing data, so the values that depend on the key stay valid.
     if (store.tags.may_have_key_tags or store.fill_leases.announced) and command.lease is None:
         invalidate_key_tags(store, context, [command.key])
-    line_changes.write(store, context, (written,), command.node)
+    line_changes.write(store, context, (written,), command.node if command.keep_copy else None)
     if eviction.is_over(store):
         eviction.make_room(store, context)
-    return {"ok": True, "version": context.index, "state": M}
+    return {"ok": True, "version": context.index, "state": M if command.keep_copy else I}
 
 
 def put_many(store: LineStore, context: ApplyContext, command: PutMany) -> WriteResult:

@@ -59,10 +59,13 @@ class ReferenceCache:
         self.lines = {k: r for k, r in self.lines.items() if r.expires_at is None or r.expires_at > now}
         self.leases = {key: lease for key, lease in self.leases.items() if lease[1] > now}
         match command:
-            case Put(key, value, node, ttl, if_version, tags, lease):
+            case Put(key, value, node, ttl, if_version, tags, lease, keep_copy):
                 if lease is not None and not self._may_fill(key, lease, tags):
                     return {"ok": False, "reason": "lease_lost", "key": key, "version": self._version(key)}
-                return self._put_all(index, now, [(key, value, ttl, if_version, tags)], node)
+                answer = self._put_all(index, now, [(key, value, ttl, if_version, tags)], node)
+                if answer["ok"] and not keep_copy:
+                    self.lines[key].holders, answer["state"] = {}, "I"
+                return answer
             case PutMany(items, node):
                 return self._put_all(index, now, list(items), node)
             case ConditionalWrite():
@@ -221,6 +224,7 @@ def draw(chance: Random, twin: ReferenceCache, ttls: tuple[int | None, ...]) -> 
     return chance.choice(
         [
             Put(key, value, node, ttl, version, tags),
+            Put(key, value, node, ttl, version, tags, keep_copy=False),
             Put(key, value, node, tags=tags, lease=token),
             Fill(key, node),
             Fill(key, node),
@@ -247,7 +251,7 @@ def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str
     count_by_state = {node: dict.fromkeys("MESI", 0) for node in NODES}
     for line in lines_of(machine):
         states = [state for _, state in line.directory.holders]
-        assert states in (["M"], ["E"]) or (set(states) == {"S"} and len(states) > 1)
+        assert states in ([], ["M"], ["E"]) or (set(states) == {"S"} and len(states) > 1)
         assert line.version == last_write[line.key]
         assert line.touched >= line.version
         for node in NODES:
