@@ -46,11 +46,28 @@ class Eviction(Answer, kw_only=True):
     policy: PolicyField
 
 
+class EvictionAndUsage(Eviction, kw_only=True):
+    """The eviction policy in force, and the usage of the two limits above which the cache evicts."""
+
+    lines: int
+    lines_max: int
+    bytes: int
+    bytes_max: int
+
+
 @operations.answers("cache.eviction", get("/cache/eviction"), refuses=READ)
-async def show_eviction(call: Call[CacheMachine], body: EvictionQuery) -> Eviction:
-    """Show the eviction policy."""
+async def show_eviction(call: Call[CacheMachine], body: EvictionQuery) -> EvictionAndUsage:
+    """Show the eviction policy, and how full the cache is."""
     await call.linearizable()
-    return Eviction(policy=call.node().machine.inner.store.policy.name)
+    store = call.node().machine.inner.store
+    used = store.statistics()
+    return EvictionAndUsage(
+        policy=store.policy.name,
+        lines=used.lines,
+        lines_max=store.in_force["lines_max"],
+        bytes=used.bytes,
+        bytes_max=store.in_force["bytes_max"],
+    )
 
 
 @operations.answers(
