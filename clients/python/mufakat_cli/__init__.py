@@ -32,9 +32,10 @@ COMMANDS = {
     "watch": "Show the nodes and their elections, live.",
     "top": "Show how busy the cluster is, live.",
     "doctor": "Find problems in a cluster and suggest fixes.",
+    "bench": "Load the cluster, and verify that it loses nothing.",
     "completion": "Print the completion script for a shell.",
     **CONTROL_COMMANDS,
 }
 #: The module of each client command. It defines a click command named `command`.
-MODULES = {name: f"{__name__}.{name}{'.commands' if name in ('lock', 'queue') else ''}" for name in COMMANDS}
+MODULES = {name: f"{__name__}.{name}{'.commands' if name in ('lock', 'queue', 'bench') else ''}" for name in COMMANDS}
 MODULES |= {name: f"{__name__}.control.{name.replace('-', '_')}" for name in CONTROL_COMMANDS}

@@ -1,0 +1,1 @@
+"""The operations of `mufakat bench` for each service, with their checks and their cleanup."""
