@@ -8,7 +8,7 @@ from itertools import count
 from bench.scenarios import Case
 from bench.systems import LOCK_CYCLE, QUEUE_CYCLE, WRITE, stream
 from bench.systems.mufakat import GROUPS, Ask, lock_acquire, queue_batch
-from bench.users import Address, Work, do_work
+from bench.users import Address, Refused, Work, do_work
 
 #: Preloading stops after this time, even if it is incomplete.
 SECONDS_MAX = 60.0
@@ -43,10 +43,10 @@ async def fill(addresses: Sequence[Address], case: Case, held: int) -> int:
     until = time.perf_counter() + SECONDS_MAX
     async with stream.connected(addresses, at_once) as users:
         seen = await do_work(users[:1], lambda _: stream.ask("admin.set_limits", body))
-        if seen.refusals:
-            raise seen.refusals[0]
+        if seen.failures:
+            raise Refused(seen.commonest_error())
         while held < case.state and time.perf_counter() < until:
             busy = users[: math.ceil((case.state - held) / objects)]
             seen = await do_work(busy, lambda _: operation(b"v" * case.value_bytes, stream.ask))
-            held += objects * len(seen.latencies)
+            held += objects * seen.successes
     return held

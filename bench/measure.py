@@ -39,18 +39,18 @@ async def measure(system: System, addresses: Sequence[Address], case: Case, seco
         used, used_by_leader = seconds_used(processes), seconds_used(leader)
         seen = await do_work(users, work, seconds)
         used, used_by_leader = seconds_used(processes) - used, seconds_used(leader) - used_by_leader
-    if not seen.latencies:
-        raise Refused(f"No {case.work} succeeded on {system.name}: {seen.refusals[0]}")
-    if seen.refusals:
-        print(f"{len(seen.refusals):,} operations failed in {case}: {seen.refusals[0]}")
+    if not seen.successes:
+        raise Refused(f"No {case.work} succeeded on {system.name}: {seen.commonest_error()}")
+    if seen.failures:
+        print(f"{seen.failures:,} operations failed in {case}: {seen.commonest_error()}")
     return Point(
         case=case,
         per_second=seen.per_second,
         p50=seen.percentile(0.5),
         p99=seen.percentile(0.99),
-        failures=len(seen.refusals),
-        processor_us=used / len(seen.latencies) * 1e6,
-        leader_us=used_by_leader / len(seen.latencies) * 1e6,
+        failures=seen.failures,
+        processor_us=used / seen.successes * 1e6,
+        leader_us=used_by_leader / seen.successes * 1e6,
     )
 
 

@@ -1,19 +1,17 @@
-"""The load generator. It simulates users that each run one operation at a time.
+"""The users of the benchmarks: clients of the load generator (`mufakat_cli.bench.generator`) that send raw bytes.
 
 This module knows no protocol. An adapter in `bench.systems` supplies each operation as a generator (`Work`). All
 systems are therefore loaded by the same code, with the same overhead.
-
-The load is a closed loop: a user starts the next operation when the previous operation ends. A slow response delays
-later requests, so each user sees a stall only once ("coordinated omission").
 """
 
 import asyncio
 import socket
-import time
 from collections.abc import AsyncIterator, Callable, Generator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from typing import Any, Protocol
+
+from mufakat_cli.bench.generator import Load, OnEnd, OperationFailed
+from mufakat_cli.bench.tally import Tally
 
 Address = tuple[str, int]
 
@@ -35,7 +33,7 @@ GIVE_UP_SECONDS = 30.0
 ANSWER_SECONDS_MAX = 3.0
 
 
-class Refused(Exception):
+class Refused(OperationFailed):
     """The system rejected a request or returned a wrong response."""
 
 
@@ -50,47 +48,27 @@ class WireProtocol(Protocol):
         """The handshake of a new connection, or None if the protocol has no handshake."""
 
 
-@dataclass(frozen=True, slots=True)
-class Seen:
-    """The latencies and failures of one load."""
-
-    #: Time from the first request to the last response.
-    seconds: float
-    #: Latency of each successful operation in seconds, sorted.
-    latencies: list[float]
-    #: Failed operations and lost connections. A user stops after losing its connection.
-    refusals: list[Refused]
-
-    @property
-    def per_second(self) -> float:
-        return len(self.latencies) / self.seconds
-
-    def percentile(self, fraction: float) -> float:
-        """Returns the latency percentile in seconds, or infinity if no operation succeeded."""
-        if not self.latencies:
-            return float("inf")
-        return self.latencies[min(len(self.latencies) - 1, int(fraction * len(self.latencies)))]
-
-
 class User:
     """Runs one operation at a time. A subclass or the creator supplies the connection by setting `send`."""
 
     send: Callable[[bytes], None]
     close: Callable[[], None]
+    #: Creates the next operation. `do_work` sets it.
+    work_at: Callable[[Place], Work]
+    _on_end: OnEnd
 
     def __init__(self, address: Address) -> None:
         self.place: Place = address
-        #: Start of the current operation, by `time.perf_counter`.
-        self.began = 0.0
         self.is_lost = False
-        #: Called when an operation ends or the connection is lost.
-        self.on_end: Callable[[User, Refused | None], None] = _ignore
         self._work: Work | None = None
 
-    def begin(self, work: Work) -> None:
-        self._work = work
-        self.began = time.perf_counter()
-        self.go_on(None)
+    def begin(self, on_end: OnEnd) -> None:
+        self._on_end = on_end
+        if self.is_lost:
+            on_end(Refused("the connection was closed"))
+        else:
+            self._work = self.work_at(self.place)
+            self.go_on(None)
 
     def go_on(self, answer: bytes | None) -> None:
         """Passes a response to the current operation and sends its next request, if any."""
@@ -101,23 +79,22 @@ class User:
             self._work = None
             if end.value is not None:
                 self.place = end.value
-            self.on_end(self, None)
+            self._on_end(None)
         except Refused as refusal:
             self._work = None
-            self.on_end(self, refusal)
+            self._on_end(refusal)
         else:
             if request:
                 self.send(request)
 
     def lose(self, error: Exception | None) -> None:
-        """Marks the connection as lost and reports the failure."""
-        self._work = None
-        self.is_lost = True
-        self.on_end(self, Refused(f"the connection was closed{f': {error}' if error else ''}"))
+        self.give_up(Refused(f"the connection was closed{f': {error}' if error else ''}"))
 
-
-def _ignore(user: User, refusal: Refused | None) -> None:
-    pass
+    def give_up(self, error: OperationFailed) -> None:
+        """Marks the connection as lost, and fails the current operation."""
+        work, self._work, self.is_lost = self._work, None, True
+        if work is not None:
+            self._on_end(error)
 
 
 class _Connection(User, asyncio.Protocol):
@@ -178,45 +155,16 @@ async def connected(addresses: Sequence[Address], system: WireProtocol, count: i
         greet = system.greet
         if greet is not None:
             greeted = await do_work(users, lambda place: greet())
-            if greeted.refusals:
-                raise greeted.refusals[0]
+            if greeted.failures:
+                raise Refused(greeted.commonest_error())
         yield users
     finally:
         for user in users:
             user.close()
 
 
-async def do_work(users: Sequence[User], work_at: Callable[[Place], Work], seconds: float = 0) -> Seen:
+async def do_work(users: Sequence[User], work_at: Callable[[Place], Work], seconds: float = 0) -> Tally:
     """Lets each user start operations for `seconds`. With 0, each user runs exactly one operation."""
-    latencies: list[float] = []
-    refusals: list[Refused] = []
-    busy, all_done = set(users), asyncio.Event()
-    began = time.perf_counter()
-
-    def on_end(user: User, refusal: Refused | None) -> None:
-        now = time.perf_counter()
-        if refusal is None:
-            latencies.append(now - user.began)
-        else:
-            refusals.append(refusal)
-        if now < began + seconds and not user.is_lost:
-            user.begin(work_at(user.place))
-        else:
-            user.on_end = _ignore
-            busy.remove(user)
-            if not busy:
-                all_done.set()
-
     for user in users:
-        user.on_end = on_end
-        if user.is_lost:
-            user.lose(None)
-        else:
-            user.begin(work_at(user.place))
-    try:
-        async with asyncio.timeout(seconds + GIVE_UP_SECONDS):
-            await all_done.wait()
-    except TimeoutError:
-        for user in list(busy):
-            user.lose(TimeoutError(f"no answer within {GIVE_UP_SECONDS:.0f} s"))
-    return Seen(time.perf_counter() - began, sorted(latencies), refusals)
+        user.work_at = work_at
+    return await Load(users, seconds, give_up_s=GIVE_UP_SECONDS).run()

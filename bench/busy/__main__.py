@@ -70,12 +70,12 @@ def _stability(title: str, situation: Situation, runs: int, seconds: float) -> I
         return outcome
 
     def cell(outcomes: list[Outcome]) -> str:
-        elections, failed = [each.elections for each in outcomes], [each.errors.total() for each in outcomes]
-        slowest_s = max(each.slowest_s for each in outcomes)
+        elections, failed = [each.elections for each in outcomes], [each.tally.failures for each in outcomes]
+        slowest_s = max(each.tally.slowest_s for each in outcomes)
         return f"{_range(elections)} elections, {_range(failed)} failed writes, slowest {slowest_s:.1f} s"
 
     ours, theirs = _alternate(title, runs, measure, mufakat, etcd)
-    yield Row(title, cell(ours), cell(theirs), not any(each.elections or each.errors for each in ours))
+    yield Row(title, cell(ours), cell(theirs), not any(each.elections or each.tally.failures for each in ours))
 
 
 def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:

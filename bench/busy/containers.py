@@ -59,7 +59,7 @@ def main() -> int:
             print(f"  {part}/{PARTS}: {outcome}", flush=True)
             elections += outcome.elections
             writes += outcome.writes
-            failed += outcome.errors.total()
+            failed += outcome.tally.failures
     print(f"{options.seconds:g} s, {options.cpus} CPUs: {elections} elections, {failed} of {writes} writes failed")
     return 1 if elections or failed else 0
 

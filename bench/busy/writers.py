@@ -1,15 +1,16 @@
 """Clients that write through all nodes, each write once and with a deadline."""
 
-import asyncio
-import time
-from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import partial
+from itertools import count, cycle, islice
 
 import aiohttp
 
 from bench.busy.clusters import Cluster
 from bench.systems import KEYS
 from bench.users import Address
+from mufakat_cli.bench.generator import Load, OperationFailed, TaskClient
+from mufakat_cli.bench.tally import Tally
 
 CLIENTS = 8
 DEADLINE_SECONDS = 10
@@ -19,15 +20,17 @@ BACKOFF_SECONDS = 0.05
 
 @dataclass
 class Outcome:
+    tally: Tally
     elections: int = 0
-    writes: int = 0
-    slowest_s: float = 0.0
-    errors: Counter[str] = field(default_factory=Counter)
+
+    @property
+    def writes(self) -> int:
+        return self.tally.successes + self.tally.failures
 
     def __str__(self) -> str:
-        counts = f"{self.elections} elections, {self.errors.total()} of {self.writes} writes failed"
-        errors = "".join(f"\n    {count} x {error}" for error, count in self.errors.most_common(3))
-        return f"{counts}, slowest {self.slowest_s:.2f} s{errors}"
+        counts = f"{self.elections} elections, {self.tally.failures} of {self.writes} writes failed"
+        errors = "".join(f"\n    {times} x {error}" for error, times in self.tally.errors.most_common(3))
+        return f"{counts}, slowest {self.tally.slowest_s:.2f} s{errors}"
 
 
 def new_session() -> aiohttp.ClientSession:
@@ -48,18 +51,13 @@ async def write(session: aiohttp.ClientSession, cluster: Cluster, address: Addre
 
 async def keep_writing(cluster: Cluster, seconds: float, value_bytes: int = 100) -> Outcome:
     """Runs `CLIENTS` clients for `seconds`. The caller counts the elections."""
-    outcome, value, end_s = Outcome(), b"x" * value_bytes, time.monotonic() + seconds
+    value, numbers = b"x" * value_bytes, count()
 
-    async def client(address: Address) -> None:
-        while (began_s := time.monotonic()) < end_s:
-            outcome.writes += 1
-            error = await write(session, cluster, address, cluster.write_body(b"%d" % (outcome.writes % KEYS), value))
-            outcome.slowest_s = max(outcome.slowest_s, time.monotonic() - began_s)
-            if error:
-                outcome.errors[error] += 1
-                await asyncio.sleep(BACKOFF_SECONDS)
+    async def write_once(address: Address) -> None:
+        if error := await write(session, cluster, address, cluster.write_body(b"%d" % (next(numbers) % KEYS), value)):
+            raise OperationFailed(error)
 
     async with new_session() as session:
-        addresses = cluster.addresses
-        await asyncio.gather(*(client(addresses[number % len(addresses)]) for number in range(CLIENTS)))
-    return outcome
+        clients = [TaskClient(partial(write_once, each)) for each in islice(cycle(cluster.addresses), CLIENTS)]
+        # Each write ends by its own deadline first.
+        return Outcome(await Load(clients, seconds, give_up_s=2 * DEADLINE_SECONDS, backoff_s=BACKOFF_SECONDS).run())

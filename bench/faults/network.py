@@ -25,7 +25,8 @@ from bench.nodes import Nodes
 from bench.program import run_program
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import Mufakat
-from bench.users import Seen, connected, do_work
+from bench.users import connected, do_work
+from mufakat_cli.bench.tally import Tally
 from mufakat_server.services.tools.launcher.access import call
 from mufakat_server.services.tools.launcher.probe import ask_status
 
@@ -73,7 +74,7 @@ def without_leader(nodes: Nodes) -> str:
     return f"{(time.monotonic() - began) * 1000:.0f} ms"
 
 
-async def loaded(nodes: Nodes, count: int, seconds: float) -> Seen:
+async def loaded(nodes: Nodes, count: int, seconds: float) -> Tally:
     async with connected(nodes.addresses, Mufakat(), count) as users:
         return await do_work(users, partial(Mufakat.works[LOCK_ACQUIRE], b""), seconds)
 
@@ -83,7 +84,7 @@ def measure(nodes: Nodes, seconds: float) -> list[str]:
     term, _ = leader(nodes)
     alone, many = (asyncio.run(loaded(nodes, users, seconds)) for users in (len(nodes.addresses), CLIENTS))
     elections = leader(nodes)[0] - term
-    failed = f" ({len(many.refusals)} failed)" if many.refusals else ""
+    failed = f" ({many.failures} failed)" if many.failures else ""
     cells = [
         f"{alone.percentile(0.5) * 1000:.0f} ms",
         f"{alone.percentile(0.99) * 1000:.0f} ms",

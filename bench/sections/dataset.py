@@ -91,8 +91,8 @@ async def _load(addresses: Sequence[Address], keys: int) -> float:
         while unwritten:
             seen = await do_work(users[: len(unwritten)], write)
             if any(user.is_lost for user in users) or time.monotonic() > began + _STEP_SECONDS_MAX:
-                raise Refused(f"The load did not finish: {seen.refusals[0] if seen.refusals else 'it is too slow'}")
-            if seen.refusals:
+                raise Refused(f"The load did not finish: {seen.commonest_error() or 'it is too slow'}")
+            if seen.failures:
                 await asyncio.sleep(_BACKOFF_SECONDS)
             if time.monotonic() > shown + 15:
                 shown = time.monotonic()

@@ -39,7 +39,7 @@ async def test_each_user_runs_one_operation_and_a_rejected_one_has_no_latency():
 
     seen = await load(lambda line: next(replies), users=3)
 
-    assert (2, ["no\n"]) == (len(seen.latencies), [str(each) for each in seen.refusals])
+    assert (2, {"no\n": 1}) == (seen.successes, seen.errors)
 
 
 @pytest.mark.long
@@ -48,14 +48,14 @@ async def test_a_broken_connection_counts_as_one_failure_and_the_others_continue
 
     seen = await load(lambda line: next(replies, line), users=2, seconds=0.2)
 
-    assert 1 == len(seen.refusals)
-    assert len(seen.latencies) > 1
+    assert 1 == seen.failures
+    assert seen.successes > 1
 
 
 async def test_a_run_ends_when_no_connection_is_left():
     seen = await load(lambda line: None, users=2, seconds=10)
 
-    assert ([], ["the connection was closed"] * 2) == (seen.latencies, [str(each) for each in seen.refusals])
+    assert (0, {"the connection was closed": 2}) == (seen.successes, seen.errors)
 
 
 async def test_the_result_of_the_handshake_is_passed_to_the_workload():
