@@ -35,9 +35,12 @@ x-environment: &environment
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
   MUFAKAT_CLUSTER_ID: ${MUFAKAT_CLUSTER_ID:-}
-  # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file. The names of this setting and of
-  # _MUFAKAT_SITE_INTERNAL begin with an underscore, because older images reject unknown MUFAKAT_ variables.
+  # Without MUFAKAT_CLUSTER_ID, the first node creates a random id in this file. The names of newer settings begin
+  # with an underscore, because older images reject unknown MUFAKAT_ variables.
   _MUFAKAT_CLUSTER_ID_FILE: /var/lib/mufakat-shared/cluster-id
+  # Without MUFAKAT_ALLOW_PARTITIONS, a node allows partitions only if _MUFAKAT_SINGLE_HOST is a loopback address.
+  _MUFAKAT_ALLOW_PARTITIONS: ${MUFAKAT_ALLOW_PARTITIONS:-}
+  _MUFAKAT_SINGLE_HOST: ${MUFAKAT_PUBLISH:-127.0.0.1}
   # The client addresses of each group, outside and inside the Compose network. Clients receive them to find the other
   # nodes. A node replaces 0.0.0.0 by the host that the client has used.
   MUFAKAT_SITE: "lock=${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8001},\

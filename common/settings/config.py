@@ -272,7 +272,9 @@ class Settings:
         lambda text: tuple(map(parse_host, parse_list(text))),
     )
     allow_partitions: bool = _setting(
-        False, "If true, an admin can cut this node off from its peers (`mufakat partition`). Use it for tests only."
+        False,
+        "If true, an admin can cut this node off from its peers (`mufakat partition`). Use it for tests only. With "
+        "`mufakat up` and the single-host Compose files, the default is true while the client ports are on loopback.",
     )
     cache_lease_ms: int = _setting(
         600,

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from ..hosts import LOOPBACK, is_wildcard
+from ..hosts import LOOPBACK, is_loopback, is_wildcard
 from .config import (
     AUDIT_NAME,
     AUDIT_SUFFIX,
@@ -18,7 +18,7 @@ from .config import (
     Settings,
 )
 from .parsers import SettingsError, join_address, read
-from .variable_names import COMPOSE_NAMES, check_names
+from .variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE, check_names
 
 #: The settings in each tuple must be set together or not at all.
 _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
@@ -53,6 +53,8 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
         values.setdefault("election_timeout_min_ms", FIXED_TIMEOUT_MS_MIN)
     if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
         values.setdefault("request_timeout_limit_ms", 0)
+    if is_loopback(environ.get(SINGLE_HOST_VARIABLE, "").strip("[]")):
+        values.setdefault("allow_partitions", True)
     for name, fallback in CACHE_FALLBACKS.items():
         if fallback in values:
             values.setdefault(name, values[fallback])

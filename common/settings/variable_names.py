@@ -37,7 +37,13 @@ COMMAND_VARIABLES = frozenset(
 
 #: The compose files put an underscore before these settings. They may run the image of an older release, which would
 #: reject the plain names as unknown.
-COMPOSE_NAMES = {name: f"_{name}" for name in ("MUFAKAT_SITE_INTERNAL", "MUFAKAT_CLUSTER_ID_FILE")}
+COMPOSE_NAMES = {
+    name: f"_{name}" for name in ("MUFAKAT_SITE_INTERNAL", "MUFAKAT_CLUSTER_ID_FILE", "MUFAKAT_ALLOW_PARTITIONS")
+}
+
+#: The host address of the client ports of a cluster on one host. Only `mufakat up` and the single-host compose files
+#: set it. A node in a container cannot find this address itself, and Compose cannot test whether it is loopback.
+SINGLE_HOST_VARIABLE = "_MUFAKAT_SINGLE_HOST"
 
 #: Prefixes of the variables that set the host ports of a node's container. They are not node settings either.
 PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"

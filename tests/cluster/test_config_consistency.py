@@ -78,6 +78,7 @@ def test_compose_file_passes_on_every_cluster_setting(topology, text):
 
     handed_on = set(re.findall(r"^  (MUFAKAT_\w+):", environment, flags=re.MULTILINE))
 
+    handed_on |= set(re.findall(r"^  _(MUFAKAT_\w+): \$\{\1:-\}$", environment, flags=re.MULTILINE))
     of_the_file = {"MUFAKAT_SITE", "MUFAKAT_SITE_NODES", "MUFAKAT_REDIS_SITE"}
     assert handed_on - of_the_file == {*SHARED, "MUFAKAT_CLUSTER_ID", "MUFAKAT_CLUSTER_SECRET"}
 

@@ -55,6 +55,7 @@ OWN_VARIABLES = frozenset(
 ID_VARIABLE = "MUFAKAT_CLUSTER_ID"
 SECRET_VARIABLE = "MUFAKAT_CLUSTER_SECRET"
 TOKENS_VARIABLE = "MUFAKAT_AUTH_TOKENS"
+PARTITIONS_VARIABLE = "MUFAKAT_ALLOW_PARTITIONS"
 
 #: The cluster-wide settings, by variable, in the order of the docs.
 SHARED: dict[str, Setting] = {
@@ -64,6 +65,8 @@ SHARED: dict[str, Setting] = {
 }
 # Override the default: a standalone node has no Redis port, but the nodes of a local cluster have one.
 SHARED[REDIS_VARIABLE] = replace(SHARED[REDIS_VARIABLE], default=REDIS_PORT)
+# This default depends on the address of each start (`load_settings`), so neither true nor false is equal to it.
+SHARED[PARTITIONS_VARIABLE] = replace(SHARED[PARTITIONS_VARIABLE], default="true only on loopback")
 
 #: Shown instead of the value of a secret.
 HIDDEN = "(set; not shown)"

@@ -10,7 +10,7 @@ import pytest
 
 from mufakat_server.common import hosts
 from mufakat_server.common.settings.loading import load_settings
-from mufakat_server.common.settings.variable_names import COMPOSE_NAMES
+from mufakat_server.common.settings.variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE
 from mufakat_server.services.base.api.advertising import internal_site, redis_address_for, site_for
 from mufakat_server.services.base.node.shared_cluster_id import share_cluster_id
 from mufakat_server.services.protocols.http.client_addresses import AUTHORITY_HEADER, authority_of
@@ -153,7 +153,7 @@ def test_images_of_releases_accept_the_newer_variables_of_the_compose_files(tmp_
     (loader,) = (each for each in (root / "common").rglob("*.py") if "def load_settings" in each.read_text())
     module = ".".join(loader.relative_to(root).with_suffix("").parts)
     program = f"import os, {module} as m; print(m.__file__, m.load_settings(os.environ).node_id)"
-    environ = dict.fromkeys(COMPOSE_NAMES.values(), "x")
+    environ = dict.fromkeys([*COMPOSE_NAMES.values(), SINGLE_HOST_VARIABLE], "x")
 
     printed = subprocess.check_output([sys.executable, "-c", program], cwd=root, env=environ, text=True)
 

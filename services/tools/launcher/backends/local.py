@@ -14,7 +14,7 @@ from pathlib import Path
 
 from mufakat_server.common.hosts import LOOPBACK
 from mufakat_server.common.settings.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
-from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX
+from mufakat_server.common.settings.variable_names import SINGLE_HOST_VARIABLE, VARIABLE_PREFIX
 from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.compat import pid_files
@@ -85,6 +85,7 @@ class LocalBackend(Backend):
             **self.cluster.settings,
             ID_VARIABLE: self.cluster.id,
             SECRET_VARIABLE: self._home.cluster_secret(self._environ),
+            SINGLE_HOST_VARIABLE: LOOPBACK,
             "MUFAKAT_NODE_ID": node.id,
             "MUFAKAT_GROUPS": ",".join(node.groups),
             "MUFAKAT_CLUSTER": _addresses(companions),
