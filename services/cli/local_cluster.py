@@ -20,8 +20,11 @@ def find_here() -> ConnectionInfo | None:
         return None
     backend = context.backend(cluster)
     calls = Calls(backend)
-    reports = calls.fetch_statuses(backend.topology.nodes)
-    addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(reports[node.id], NodeReport)]
+    # A frozen node would delay every command by the timeout of its probe.
+    processes = backend.processes()
+    nodes = [node for node in backend.topology.nodes if not processes[node.id].is_frozen]
+    reports = calls.fetch_statuses(nodes)
+    addresses = [calls.address(node) for node in nodes if isinstance(reports[node.id], NodeReport)]
     if not addresses:
         home = context.home.root
         raise NoCluster(f"The cluster in {home} is up, but none of its nodes responds. `mufakat status` shows why.")

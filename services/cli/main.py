@@ -21,7 +21,15 @@ from mufakat_server.common.system.fatal_signals import on_fatal_signals, print_s
 from mufakat_server.raft.storage.errors import StorageError
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.server.process_file import INHERITED_VARIABLE
-from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import (
+    freeze_nodes,
+    kill_leader,
+    kill_nodes,
+    start_nodes,
+    stop_nodes,
+    thaw_nodes,
+)
+from mufakat_server.services.tools.launcher.commands.restarting import restart_nodes
 from mufakat_server.services.tools.launcher.commands.status import next_steps, status_json, status_text
 from mufakat_server.services.tools.launcher.commands.up_and_down import (
     LauncherContext,
@@ -170,6 +178,34 @@ def start_command(node: tuple[str, ...], timeout_seconds: float | None) -> None:
 def stop_command(node: tuple[str, ...], is_forced: bool) -> None:
     """Stop nodes gracefully (SIGTERM)."""
     stop_nodes(LauncherContext.from_environ(), node, is_forced=is_forced)
+
+
+@main.command("restart")
+@click.argument("node", nargs=-1)
+@click.option("--force", "is_forced", is_flag=True, help="Restart a node even if a group loses its majority.")
+@TIMEOUT
+def restart_command(node: tuple[str, ...], is_forced: bool, timeout_seconds: float | None) -> None:
+    """Restart the given nodes, or all nodes, one at a time with the current settings.
+
+    Nodes that are down, frozen or partitioned come first, and leaders last. Each node must be ready again before the
+    next one stops.
+    """
+    restart_nodes(LauncherContext.from_environ(timeout_seconds), node, is_forced=is_forced)
+
+
+@main.command("freeze")
+@click.argument("node", nargs=-1, required=True)
+@FORCE
+def freeze_command(node: tuple[str, ...], is_forced: bool) -> None:
+    """Pause nodes until `thaw` (SIGSTOP or `docker pause`)."""
+    freeze_nodes(LauncherContext.from_environ(), node, is_forced=is_forced)
+
+
+@main.command("thaw")
+@click.argument("node", nargs=-1)
+def thaw_command(node: tuple[str, ...]) -> None:
+    """Resume the given nodes, or all frozen nodes."""
+    thaw_nodes(LauncherContext.from_environ(), node)
 
 
 @main.command("kill")

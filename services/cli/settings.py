@@ -40,7 +40,7 @@ def show_command(as_json: bool) -> None:
 @config_group.command("set")
 @click.argument("assignment", nargs=-1, required=True, metavar="VARIABLE=VALUE...")
 def set_command(assignment: tuple[str, ...]) -> None:
-    """Change settings. A node applies them at its next start.
+    """Change settings. `mufakat restart` applies them to a running cluster.
 
     Give VARIABLE=VALUE, or VARIABLE alone to take the value from the environment, which keeps secrets out of the
     process list. An empty value restores the default.

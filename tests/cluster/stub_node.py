@@ -43,8 +43,8 @@ def accepts(port: int) -> bool:
 
 
 def standing() -> dict[str, object]:
-    alive = [node_id for node_id, port in PORTS.items() if node_id == NODE_ID or accepts(port)]
-    leader = alive[0]
+    # Do not probe the later nodes. If one of them is frozen, its backlog fills up and `accepts` blocks.
+    leader = next(node_id for node_id, port in PORTS.items() if node_id == NODE_ID or accepts(port))
     return {
         "role": 2 if leader == NODE_ID else 0,
         "role_name": "leader" if leader == NODE_ID else "follower",

@@ -100,7 +100,7 @@ def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_comb
 
     set_settings(shell(MUFAKAT_AUTH_TOKENS=TOKENS), ["snapshot-entries=700", "MUFAKAT_AUTH_TOKENS"])
 
-    assert "at its next start" in capsys.readouterr().out
+    assert "`mufakat restart` applies it" in capsys.readouterr().out
     assert environ_of(shell(), "node1")["MUFAKAT_SNAPSHOT_ENTRIES"] == "500"
     shown = status_text(shell().require_backend(), cluster_view_of(backend))
     assert "authentication off (on once the nodes are started again)" in shown

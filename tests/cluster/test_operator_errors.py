@@ -136,6 +136,8 @@ def test_nodes_that_are_shutting_down_are_restarted(stubs, request_combined, com
 def test_starting_a_hung_node_advises_to_kill_it_first(stubs, monkeypatch, capsys):
     """Regression: `doctor` advised starting the node, but `start` only reported that it was running."""
     monkeypatch.setattr(waiting, "STOP_GRACE_SECONDS", 0.1)
+    # SIGSTOP stands for a hang, which the state of the process does not show.
+    monkeypatch.setattr("mufakat_server.services.tools.launcher.backends.local.is_frozen", lambda _: False)
     pid = stubs.require_backend().processes()["node2"].pid
     os.kill(pid, signal.SIGSTOP)
     try:

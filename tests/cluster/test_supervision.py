@@ -145,12 +145,12 @@ def test_kill_leader_reports_the_new_leader_or_why_there_is_none(stubs, capsys, 
     assert "was the leader of queue in term 1 and was killed" in printed
     assert "node2 is now the leader of queue in term 2" in printed
 
-    with pytest.raises(ClusterError, match=r"1 of its 3 voters runs.*`mufakat start node1`.*`mufakat start node2`"):
+    with pytest.raises(ClusterError, match=r"1 of its 3 voters .*`mufakat start node1`.*`mufakat start node2`"):
         kill_leader(stubs, "queue")
     with pytest.raises(UsageError, match=r"'locks'.*lock, queue, cache"):
         kill_leader(stubs, "locks")
     kill_nodes(stubs, NODES)
-    with pytest.raises(ClusterError, match=r"'lock' has no leader now\. `mufakat status` shows why"):
+    with pytest.raises(ClusterError, match=r"'lock' has no leader now\. node1 is dead; `mufakat start node1`"):
         kill_leader(stubs, "lock")
 
 

@@ -172,13 +172,13 @@ def kill_process_of(cluster: Cluster, node_id: str) -> None:
 
 @contextmanager
 def frozen(cluster: Cluster, node_id: str) -> Iterator[None]:
-    """Freezes a node with SIGSTOP inside the `with` block, and then waits until it is ready again."""
-    pid = cluster.backend.processes()[node_id].pid
-    os.kill(pid, signal.SIGSTOP)
+    """Freezes a node inside the `with` block, and then waits until it is ready again."""
+    node = cluster.backend.topology.node(node_id)
+    cluster.backend.freeze(node)
     try:
         yield
     finally:
-        os.kill(pid, signal.SIGCONT)
+        cluster.backend.thaw(node)
         cluster.start(node_id)
 
 

@@ -1,4 +1,4 @@
-"""Starts, finds and stops detached operating system processes.
+"""Starts, finds, freezes and stops detached operating system processes.
 
 The system reuses process ids, so a process is identified by its id and its start time (`common.system.start_mark`).
 Both are checked immediately before a signal is sent. A node's process holds a file lock on its data directory.
@@ -25,7 +25,7 @@ from mufakat_server.services.server.process_file import (
 
 POLL_SECONDS = 0.01
 
-#: Time that a process may take to exit after SIGKILL.
+#: Time that a process may take to exit after SIGKILL, or to pause after SIGSTOP.
 KILL_SECONDS_MAX = 10.0
 
 #: Time that a new process may take to write its id to the PROCESS file, the lock file of its data directory.
@@ -57,6 +57,15 @@ class Process:
             return True
         return False
 
+    def freeze(self) -> None:
+        """Sends SIGSTOP, and waits until the process has paused or exited. Raises the same errors as `end_all`."""
+        self.send(signal.SIGSTOP)
+        until = time.monotonic() + KILL_SECONDS_MAX
+        while self.is_alive() and not is_frozen(self.pid):
+            if time.monotonic() > until:
+                raise TimeoutError(f"Process {self.pid} has not paused yet after SIGSTOP; it may be blocked on I/O")
+            time.sleep(POLL_SECONDS)
+
     def wait_end(self, timeout_seconds: float) -> bool:
         """Waits until the process has exited and released its data directory. Returns False on timeout."""
         until = time.monotonic() + timeout_seconds
@@ -72,6 +81,18 @@ class Process:
         seen = probe_any_release(data_dir)
         # The lock may already belong to a new process. The start time in the lock file shows whose lock it is.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
+
+
+def is_frozen(pid: int) -> bool:
+    """Returns True if a signal such as SIGSTOP has paused the process."""
+    if not os.path.isdir("/proc/self"):
+        listed = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False)
+        return listed.stdout.strip().startswith(b"T")
+    try:
+        # The state follows the command name, which is in parentheses and may contain anything. See proc(5).
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].startswith(b" T")
+    except OSError:
+        return False
 
 
 def reap(pid: int) -> None:
@@ -163,6 +184,8 @@ def end_all(processes: Mapping[str, Process], *, grace_seconds: float) -> set[st
     """
     for process in processes.values():
         process.send(signal.SIGTERM)
+        # A frozen process handles SIGTERM only after it has resumed.
+        process.send(signal.SIGCONT)
     until = time.monotonic() + grace_seconds
     killed = set()
     for name, process in processes.items():

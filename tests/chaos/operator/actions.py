@@ -11,9 +11,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from tests.chaos.operator.checker import status_of
 from tests.chaos.operator.world import ADDED, World, wait
-from tests.cluster.tools import GROUPS, NODES, is_ready
+from tests.cluster.tools import GROUPS, NODES
 
 #: Maximum delay before a command is interrupted. `up` takes a few seconds for three nodes.
 CUT_OFF_SECONDS_MAX = 4.0
@@ -115,7 +114,7 @@ def freeze(world: World, chance: random.Random):
 
 
 def freeze_and_stop(world: World, chance: random.Random):
-    """Runs `stop` on a paused node, so that the command must kill the node."""
+    """Runs `stop` on a paused node, so that the command must resume the node."""
     if not (processes := sorted(world.processes().items())):
         return False
     pid, node_id = chance.choice(processes)
@@ -196,17 +195,11 @@ def stray_variable(world: World, chance: random.Random):
 
 
 def config_and_rolling_restart(world: World, chance: random.Random):
-    """Changes a setting, then restarts the nodes one at a time and waits until each is ready."""
+    """Changes a setting, then restarts the nodes one at a time."""
     entries = str(chance.choice((150, 300, 500, 2_000)))
     world.require(world.mufakat("config", "set", f"MUFAKAT_SNAPSHOT_ENTRIES={entries}"), 0)
     world.settings["MUFAKAT_SNAPSHOT_ENTRIES"] = entries
-    for node_id in world.founders:
-        for command in ("stop", "start"):
-            if world.mufakat(command, node_id).exit_code != 0:
-                return
-        if not wait(lambda node_id=node_id: is_ready(world.port(node_id)), 60):
-            told = status_of(world.port(node_id)) or {}
-            raise world.fault(f"{node_id} is not ready 60 s after a restart: {told.get('not_ready')}")
+    world.require(world.mufakat("restart", *world.founders), 0)
 
 
 def several_at_once(world: World, chance: random.Random):

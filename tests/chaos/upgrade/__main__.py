@@ -91,11 +91,10 @@ async def begin(run: Run, queues: Sequence[QueueSetup], senders: Background, oth
 
 
 def restart(running: Cluster, node: Node) -> str:
-    """Restarts a node like `mufakat stop` and `mufakat start`, waits until it is ready, and returns a summary."""
+    """Restarts a node like `mufakat restart`, waits until it is ready, and returns a summary."""
     began_s = time.monotonic()
-    how = "killed, since it did not stop" if running.backend.stop(node) else "stopped"
+    how = "killed, since it did not stop" if running.backend.restart(node) else "stopped"
     stopped_s = time.monotonic()
-    running.backend.start(node)
     ready_s, _ = wait_ready(running.backend, [node])
     return f"{node.id}: {how} in {stopped_s - began_s:.1f} s, ready {ready_s:.1f} s later"
 

@@ -32,15 +32,20 @@ class NodeProcess:
 
     #: Process id on this host. None if no process runs, or if a new process has not recorded its id yet.
     pid: int | None
-    #: One of "running", "stopped" (on request), "dead" (killed or crashed), "elsewhere" (not started by this
-    #: launcher) and "unknown" (the data directory cannot be read).
+    #: One of "running", "frozen", "stopped" (on request), "dead" (killed or crashed), "elsewhere" (not started by
+    #: this launcher) and "unknown" (the data directory cannot be read).
     state: str
     #: The reason for the state "unknown".
     problem: str = ""
 
     @property
     def is_running(self) -> bool:
-        return self.state == "running"
+        """True if the process exists, even if it is frozen."""
+        return self.state in ("running", "frozen")
+
+    @property
+    def is_frozen(self) -> bool:
+        return self.state == "frozen"
 
 
 class Backend(ABC):
@@ -112,6 +117,19 @@ class Backend(ABC):
     @abstractmethod
     def kill(self, node: Node) -> None:
         """Kills a node with SIGKILL."""
+
+    @abstractmethod
+    def restart(self, *nodes: Node) -> set[str]:
+        """Stops the nodes that run, and starts all of them with the stored settings. Does not wait until they are
+        ready. Returns the ids of the nodes that had to be killed."""
+
+    @abstractmethod
+    def freeze(self, node: Node) -> None:
+        """Pauses a running node. Its connections stay open, but it does not respond."""
+
+    @abstractmethod
+    def thaw(self, node: Node) -> None:
+        """Resumes a frozen node."""
 
     @abstractmethod
     def dismiss(self, node: Node) -> None:

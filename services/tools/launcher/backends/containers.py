@@ -2,7 +2,8 @@
 
 The compose files define the containers, so a plain `docker compose up` gives the same cluster. Compose starts and
 stops the whole cluster. An existing container is started and stopped with `docker` directly, because compose
-might also start or stop dependent services. The state of the containers is always read from the Docker engine.
+might also start or stop dependent services. Only compose can give a container new settings, so `restart` uses it.
+The state of the containers is always read from the Docker engine.
 """
 
 import contextlib
@@ -104,7 +105,7 @@ class DockerBackend(Backend):
                 return (self._home.root / PUBLISH_FILE).read_text("utf-8")
         return ""
 
-    def _compose(self, *arguments: str, profile: str = "") -> int:
+    def _compose(self, *arguments: str, variables: Mapping[str, str] | None = None) -> int:
         files = compose_files(self._home, self.topology, self._port_offset)
         files += busy_redis_files(self._home, self.cluster, self.host)
         named = (each for file in files for each in ("-f", str(file)))
@@ -113,7 +114,7 @@ class DockerBackend(Backend):
             command,
             PROGRESS_TEXTS[arguments[0]],
             log_path=self._home.root / f"compose-{arguments[0]}.log",
-            environ={**self.compose_environ(), **({"COMPOSE_PROFILES": profile} if profile else {})},
+            environ={**self.compose_environ(), **(variables or {})},
         )
 
     def compose_environ(self) -> dict[str, str]:
@@ -240,7 +241,8 @@ class DockerBackend(Backend):
         return [name for name in listed if name.removeprefix(f"{self._project}_") not in OTHER_VOLUMES]
 
     def _down(self, *arguments: str) -> None:
-        if self._compose("down", "--timeout", str(int(STOP_GRACE_SECONDS)), *arguments, profile=MONITORING):
+        profile = {"COMPOSE_PROFILES": MONITORING}
+        if self._compose("down", "--timeout", str(int(STOP_GRACE_SECONDS)), *arguments, variables=profile):
             raise ClusterError("The containers could not all be removed; the lines above say why.")
 
     def processes(self) -> dict[str, NodeProcess]:
@@ -262,12 +264,47 @@ class DockerBackend(Backend):
 
     def start(self, node: Node) -> None:
         if node.id in self.topology.added and node.id not in self._containers():
-            if self._compose("up", "--detach", "--no-build", "--no-deps", node.id):
-                raise ClusterError(f"The container of {node.id} could not be started; the lines above say why.")
+            self._create(node)
         else:
             call_docker("start", self._container_id(node))
 
+    def _create(self, node: Node) -> None:
+        """Starts a node's container. Compose first replaces it if its settings or its image have changed."""
+        image = {IMAGE_VARIABLE: self._image_of(node)}
+        if self._compose("up", "--detach", "--no-build", "--no-deps", node.id, variables=image):
+            raise ClusterError(f"The container of {node.id} could not be started; the lines above say why.")
+
+    def _image_of(self, node: Node) -> str:
+        """Returns the image for a new container: MUFAKAT_IMAGE, or else the image that the cluster already uses."""
+        containers = self._containers()
+        found = [containers[each.id] for each in (node, *self.topology.nodes) if each.id in containers]
+        return self._environ.get(IMAGE_VARIABLE) or (found[0]["Config"]["Image"] if found else IMAGE_DEFAULT)
+
+    def restart(self, *nodes: Node) -> set[str]:
+        # Check the address, the image and the certificate folder before a node is stopped.
+        if (published := self._published()) not in ("", self.publish):
+            raise Conflict(
+                f"MUFAKAT_PUBLISH is {self.publish} in this shell's environment, but the cluster runs on "
+                f"{published}. Unset it, or change the address with `mufakat down` and `mufakat up`."
+            )
+        if prebuilt := self._environ.get(IMAGE_VARIABLE):
+            ensure_image(prebuilt)
+        _mounted(self.cluster.settings)
+        processes = self.processes()
+        running = [node for node in nodes if processes[node.id].is_running]
+        killed = self.stop(*running) if running else set()
+        for node in nodes:
+            self._create(node)
+        return killed
+
+    def freeze(self, node: Node) -> None:
+        call_docker("pause", self._container_id(node))
+
+    def thaw(self, node: Node) -> None:
+        call_docker("unpause", self._container_id(node))
+
     def stop(self, *nodes: Node) -> set[str]:
+        # The engine resumes a frozen container after the signal.
         # Use -t, because Docker 28 renamed --time to --timeout.
         call_docker("stop", "-t", str(int(STOP_GRACE_SECONDS)), *map(self._container_id, nodes))
         containers = self._containers()
@@ -298,8 +335,8 @@ class DockerBackend(Backend):
         return call_docker("logs", "--tail", str(lines), self._container_id(node), with_errors=True).splitlines()
 
     def audit_tail(self, node: Node, lines: int) -> list[str]:
-        if not self.process_of(node).is_running:
-            return ["(the audit log of a container can be read only while it runs)"]
+        if self.process_of(node).state != "running":
+            return ["(the audit log of a container can be read only while it runs and is not frozen)"]
         # Ignore missing files. Older releases write no audit log, and the rotated log (`.1`) may not exist yet.
         script = f'cd "$MUFAKAT_DATA_DIR" && cat {AUDIT_NAME}.1 {AUDIT_NAME} 2> /dev/null | tail -n {lines}'
         return call_docker("exec", self._container_id(node), "sh", "-c", script).splitlines()
@@ -335,7 +372,7 @@ def container_process(container: dict[str, Any] | None) -> NodeProcess:
         return NodeProcess(None, "stopped")
     state = container["State"]
     if state["Running"]:
-        return NodeProcess(int(state["Pid"]), "running")
+        return NodeProcess(int(state["Pid"]), "frozen" if state["Status"] == "paused" else "running")
     # A container that was created but never started counts as stopped, not as dead.
     was_stopped = state["Status"] == "created" or state["ExitCode"] in STOPPED_EXIT_CODES
     return NodeProcess(None, "stopped" if was_stopped else "dead")

@@ -26,7 +26,7 @@ from ..home import Cluster, Home
 from ..logs.exits import SEARCHED_LINES, Exit, process_exit
 from ..logs.tail import LogTail
 from ..printing import echo
-from ..processes import Process, end_all, holder, kill_all, spawn
+from ..processes import Process, end_all, holder, is_frozen, kill_all, spawn
 from ..redis_ports import REDIS_VARIABLE, redis_environ, redis_port
 from ..settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
 from ..topology import TOPOLOGIES, Node
@@ -157,7 +157,8 @@ class LocalBackend(Backend):
         if seen.is_held:
             # Report the pid only if that process still runs, because the PROCESS file may be stale.
             is_current = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
-            return NodeProcess(seen.record.pid if seen.record and is_current else None, "running")
+            pid = seen.record.pid if seen.record and is_current else None
+            return NodeProcess(pid, "frozen" if pid and is_frozen(pid) else "running")
         return NodeProcess(None, "dead" if seen.is_left_behind else "stopped")
 
     def exit_of(self, node: Node) -> Exit | None:
@@ -194,6 +195,20 @@ class LocalBackend(Backend):
             # Do not record a clean stop, so that `status` shows the node as dead instead of stopped.
             kill_all([process])
             _note_killed(process, "the command `kill` or `kill-leader` sent SIGKILL")
+
+    def restart(self, *nodes: Node) -> set[str]:
+        killed = self.stop(*nodes)
+        for node in nodes:
+            self.start(node)
+        return killed
+
+    def freeze(self, node: Node) -> None:
+        if process := self._holder(node):
+            process.freeze()
+
+    def thaw(self, node: Node) -> None:
+        if process := self._holder(node):
+            process.send(signal.SIGCONT)
 
     def end_all(self) -> None:
         # Stop the nodes concurrently. Stopping them one by one would cause needless elections.

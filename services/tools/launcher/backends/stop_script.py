@@ -39,6 +39,8 @@ signal_all() {
 }
 
 signal_all TERM "is being stopped"
+# A frozen node handles SIGTERM only after it has resumed.
+signal_all CONT ""
 waited=0
 while signal_all 0 ""; do
     if [ $waited -eq GRACE ]; then

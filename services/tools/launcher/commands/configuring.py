@@ -40,7 +40,7 @@ def show_settings(context: LauncherContext, *, as_json: bool) -> str:
 
 
 def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
-    """Changes settings for all nodes. Each node applies them at its next start."""
+    """Changes settings for all nodes. `mufakat restart` applies them to running nodes."""
     home = context.home
     with home.exclusive():
         cluster = home.cluster() or home.begin()
@@ -60,18 +60,13 @@ def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
     names = ", ".join(each.partition("=")[0] for each in assignments)
     if not runs:
         echo(f"{names}: saved for the next `mufakat up`.")
-    elif after.record and after.record.mode == "docker":
-        echo(f"{names}: saved. The containers apply it after `mufakat down` and `mufakat up`.")
     elif _are_incompatible(cluster, after):
         echo(
             f"{names}: saved. Nodes with TLS and nodes without TLS cannot work together: run `mufakat down`, then "
             "`mufakat up`. To switch without downtime, set MUFAKAT_TLS_OPTIONAL=true temporarily (docs/security.md)."
         )
     else:
-        echo(
-            f"{names}: saved. A node applies it at its next start. Restart one node at a time (`mufakat stop NODE`, "
-            "`mufakat start NODE`), and wait until it is ready (`mufakat status`)."
-        )
+        echo(f"{names}: saved. `mufakat restart` applies it to one node at a time.")
 
 
 def _are_incompatible(before: Cluster, after: Cluster) -> bool:

@@ -291,10 +291,10 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
 
 
 def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, node_id: str) -> Endpoints:
-    errors = [member.status for member in members if isinstance(member.status, str) and member.process.is_running]
+    silent = [member for member in members if member.report is None and member.process.is_running]
     reachable = [member for member in members if member.report is not None]
-    if not reachable and errors:
-        raise ClusterError(errors[0])
-    # Try current members first. Removed nodes have outdated member lists, and `node_id` may exit when it is removed.
-    reachable.sort(key=lambda member: (member.node.id == node_id, member.is_removed))
+    if not reachable and silent:
+        raise ClusterError(f"{silent[0].node.id}: {silent[0].reasons()['']}")
+    # Try connected members first. Removed nodes have old member lists, and `node_id` may exit when it is removed.
+    reachable.sort(key=lambda member: (bool(member.fault), member.node.id == node_id, member.is_removed))
     return Endpoints(tuple(calls.address(member.node) for member in reachable), group, calls.access)

@@ -1,4 +1,4 @@
-"""Implements the commands for individual nodes: `start`, `stop`, `kill` and `kill-leader`."""
+"""Implements the commands for individual nodes: `start`, `stop`, `kill`, `kill-leader`, `freeze` and `thaw`."""
 
 import time
 from collections.abc import Sequence
@@ -35,10 +35,13 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
         backend = context.backend(context.settled(_known_cluster(home)))
         nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
         hanging = wait_for_shutdown(backend, nodes, timeout_seconds=context.timeout_seconds)
+        faults = _faults(backend, [node for node in nodes if node not in hanging])
         missing = []
         for node in nodes:
             process = backend.process_of(node)
-            if node in hanging:
+            if node.id in faults:
+                echo(f"{node.id} is already running{_pid(process)}, but {faults[node.id]}.")
+            elif node in hanging:
                 echo(
                     f"{node.id} is running{_pid(process)} but does not respond yet. It may be reading its log "
                     f"(`mufakat logs {node.id}`); if it hangs, stop it with `mufakat kill {node.id}`."
@@ -57,6 +60,14 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     reports = Calls(backend).fetch_statuses(tuple(missing)).values()
     if any(not isinstance(report, str) and report.needed_releases for report in reports):
         echo(cluster_view_of(backend).too_old(node_ids))
+
+
+def _faults(backend: Backend, nodes: Sequence[Node]) -> dict[str, str]:
+    """Describes those of the nodes that are frozen or partitioned, by id."""
+    if not any(backend.process_of(node).is_running for node in nodes):
+        return {}
+    members = cluster_view_of(backend).nodes
+    return {each.node.id: each.describe_absence() for each in members if each.node in nodes and each.fault}
 
 
 def _known_cluster(home: Home) -> Cluster:
@@ -101,6 +112,40 @@ def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bo
             echo(f"{node.id} {'was killed' if is_kill else ended}. {_restart_hint(backend, node)}")
 
 
+def freeze_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
+    """Pauses nodes until `thaw_nodes`. `is_forced` is as in `stop_nodes`."""
+    backend = context.require_backend()
+    nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
+    if not is_forced:
+        confirm_outage(cluster_view_of(backend), node_ids)
+    with context.home.exclusive():
+        processes = backend.processes()
+        if down := [f"{node.id} ({processes[node.id].state})" for node in nodes if not processes[node.id].is_running]:
+            raise ClusterError(f"Nothing was frozen, because these nodes are not running: {', '.join(down)}.")
+        for node in nodes:
+            was_frozen = processes[node.id].is_frozen
+            if not was_frozen:
+                backend.freeze(node)
+            echo(f"{node.id} is {'already ' if was_frozen else ''}frozen. `mufakat thaw {node.id}` resumes it.")
+
+
+def thaw_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
+    """Resumes the given nodes, or all frozen nodes if none is given."""
+    backend = context.require_backend()
+    processes = backend.processes()
+    frozen = [node_id for node_id, process in processes.items() if process.is_frozen]
+    nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids or frozen)]
+    if not nodes:
+        echo("No node is frozen.")
+    # Take no file lock, because a command that holds it may be waiting for these nodes.
+    for node in nodes:
+        if node.id in frozen:
+            backend.thaw(node)
+            echo(f"{node.id} was resumed.")
+        else:
+            echo(f"{node.id} is not frozen ({processes[node.id].state}).")
+
+
 def _find_nodes(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
     """Returns the nodes with these ids, without duplicates. Asks the cluster about nodes that were added later."""
     wanted = dict.fromkeys(node_ids)
@@ -125,7 +170,8 @@ def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False
     backend = context.require_backend()
     found, view = find_during_election(lambda view: view.leaders(group), backend, group)
     if not found:
-        raise ClusterError(f"The group {group!r} has no leader now. `mufakat status` shows why.")
+        why = " ".join(view.absences(group)) if not view.has_majority(group) else "`mufakat status` shows why."
+        raise ClusterError(f"The group {group!r} has no leader now. {why}")
     leader_id, led = max(found.items(), key=_term)
     member = view.find(leader_id)
     assert member is not None
@@ -145,13 +191,18 @@ def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False
 def _require_majority(backend: Backend, view: ClusterView, group: str, killed: str) -> None:
     """Raises ClusterError if too few voters are left for an election. `view` is from before the kill."""
     voters = view.voters(group)
-    down = [each.node for each in voters if each.node.id == killed or each.process.state in ("stopped", "dead")]
-    left = len(voters) - len(down)
-    if left <= len(voters) // 2:
-        hints = " ".join(_restart_hint(backend, node) for node in down)
+    if not view.has_majority(group, without=[killed]):
+        absent = [each for each in voters if each.node.id == killed or each.absence]
+        left = len(voters) - len(absent)
+        hints = " ".join(
+            f"{each.node.id} {each.describe_absence()}."
+            if each.fault and each.node.id != killed
+            else _restart_hint(backend, each.node)
+            for each in absent
+        )
         raise ClusterError(
             f"No new leader of {group} can be elected: {left} of its {len(voters)} voters "
-            f"{'runs' if left == 1 else 'run'}, which is not a majority. {hints}"
+            f"{'is' if left == 1 else 'are'} available, which is not a majority. {hints}"
         )
 
 

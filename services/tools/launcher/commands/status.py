@@ -27,12 +27,15 @@ _EXAMPLE = '{"key": "A", "client_id": "client1", "ttl": 60}'
 def state_of(member: ClusterMember, group: str = "") -> str:
     """Returns the STATE column of a node.
 
-        running   is ready for requests          unready   runs, but is not ready
-        stopped   was stopped on request         dead      was killed or crashed
+        running   is ready for requests          unready       runs, but is not ready
+        stopped   was stopped on request         dead          was killed or crashed
+        frozen    is paused                      partitioned   is cut off from its peers
         removed   runs, but is not a member of `group` (or of any group)
         away      was not started by this launcher, and does not respond
         unknown   has a data directory that cannot be read
     """
+    if member.fault:
+        return member.fault
     if member.report is None and member.process.state == "elsewhere":
         return "away"
     if not member.process.is_running and member.report is None:
@@ -100,6 +103,8 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
         too_new = member.report.needed_releases if member.report else {}
         reasons = {group: why for group, why in reasons.items() if group not in too_new}
         remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
+        if member.report and member.report.partition and not member.fault:
+            remarks.append(f"{member.node.id}: {member.describe_absence()}")
         if member.is_removed and member.process.is_running:
             remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` stops it.")
         if ended := _exit(backend, member):

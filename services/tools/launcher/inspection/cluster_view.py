@@ -7,6 +7,7 @@ leader, from the most up-to-date node.
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from math import ceil
 from pathlib import Path
 
 from mufakat_cli.reports import GroupReport, NodeReport, describe_too_old, latest_reports
@@ -40,6 +41,28 @@ class ClusterMember:
         """True if the node was removed from all of its groups."""
         return set(self.memberships.values()) == {"none"}
 
+    @property
+    def fault(self) -> str:
+        """Is "frozen" or "partitioned" if the node's process exists but cannot reach its peers, otherwise empty."""
+        if self.process.is_frozen:
+            return "frozen"
+        return "partitioned" if self.report and self.report.partition and self.report.partition.active else ""
+
+    @property
+    def absence(self) -> str:
+        """The `fault`, "stopped" or "dead". Empty if the node is available, or may only be slow."""
+        return self.process.state if self.process.state in ("stopped", "dead") else self.fault
+
+    def describe_absence(self) -> str:
+        """Returns the `absence` and its remedy as the rest of a sentence about the node. Also describes a partition
+        that waits for the next write. Returns "" if there is nothing to describe."""
+        if self.process.is_frozen:
+            return f"is frozen; `mufakat thaw {self.node.id}` resumes it"
+        if self.report and (partition := self.report.partition):
+            when = "is partitioned for another" if partition.active else "will be partitioned by a write in the next"
+            return f"{when} {ceil(partition.seconds_left)} s; `mufakat heal` ends this"
+        return f"is {self.absence}; `mufakat start {self.node.id}` starts it" if self.absence else ""
+
     def report_of(self, group: str) -> GroupReport | None:
         return self.report.groups.get(group) if self.report else None
 
@@ -48,6 +71,8 @@ class ClusterMember:
 
         The key "" holds a reason that applies to the whole node, for example that the node does not respond.
         """
+        if self.fault:
+            return {"": self.describe_absence()}
         if isinstance(self.status, str):
             return {"": self.status}
         return {group: why for group, why in self.status.not_ready.items() if self.memberships.get(group) != "none"}
@@ -65,6 +90,16 @@ class ClusterView:
 
     def voters(self, group: str) -> list[ClusterMember]:
         return [member for member in self.nodes if member.memberships.get(group) in ("voter", "")]
+
+    def has_majority(self, group: str, *, without: Collection[str] = ()) -> bool:
+        """Returns False if so many voters are absent, or named in `without`, that the group cannot elect a leader."""
+        voters = self.voters(group)
+        return sum(not each.absence and each.node.id not in without for each in voters) > len(voters) // 2
+
+    def absences(self, *groups: str) -> list[str]:
+        """Returns a sentence with advice for each absent voter of the groups."""
+        voters = {each.node.id: each for group in groups for each in self.voters(group)}
+        return [f"{node_id} {each.describe_absence()}." for node_id, each in voters.items() if each.absence]
 
     def find(self, node_id: str) -> ClusterMember | None:
         return next((member for member in self.nodes if member.node.id == node_id), None)
@@ -87,8 +122,11 @@ def cluster_view_of(
     calls = Calls(backend, timeout_seconds)
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
-    asked = tuple(node for node in nodes if processes[node.id].is_running)
-    reports: dict[str, NodeReport | str] = {node.id: "is not running" for node in nodes}
+    # A frozen node accepts the connection, so a request to it would fail only after the timeout.
+    asked = tuple(node for node in nodes if processes[node.id].state == "running")
+    reports: dict[str, NodeReport | str] = {
+        node.id: "is frozen" if processes[node.id].is_frozen else "is not running" for node in nodes
+    }
     reports.update(calls.fetch_statuses(asked))
     views = latest_reports(report for report in reports.values() if not isinstance(report, str))
     unmanaged = _unmanaged_members(views, reports, {node.id for node in backend.topology.nodes})

@@ -1,4 +1,4 @@
-"""Warns before a command stops so many nodes that a Raft group loses its majority.
+"""Warns before a command stops or freezes so many nodes that a Raft group loses its majority.
 
 A person at a terminal must confirm. Without a terminal the command warns and continues, so that existing scripts,
 which stop nodes without `--force`, keep working.
@@ -39,7 +39,7 @@ def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         voters = view.voters(group)
         needed = len(voters) // 2 + 1
-        running = {each.node.id: state for each in voters if (state := each.report_of(group))}
+        running = {each.node.id: state for each in voters if not each.fault and (state := each.report_of(group))}
         # During an election no voter is ready. In that case, count every running voter as working.
         working = [node_id for node_id, state in running.items() if state.ready] or list(running)
         ending = [node_id for node_id in running if node_id in node_ids]
@@ -53,9 +53,9 @@ def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
 
 
 def _absence(member: ClusterMember) -> str:
-    if member.report:
-        return "is not ready"
-    return f"is {member.process.state}" if member.process.state in ("stopped", "dead") else "does not respond"
+    if member.absence:
+        return f"is {member.absence}"
+    return "is not ready" if member.report else "does not respond"
 
 
 def can_ask() -> bool:

@@ -60,7 +60,7 @@ def wait_for_shutdown(backend: Backend, nodes: Sequence[Node], *, timeout_second
     silent = nodes
     for _ in poll(min(STOP_GRACE_SECONDS, timeout_seconds or inf)):
         processes = backend.processes()
-        silent = [node for node in nodes if processes[node.id].is_running and not _answers(backend, node)]
+        silent = [node for node in nodes if processes[node.id].state == "running" and not _answers(backend, node)]
         if not silent:
             break
     return silent
@@ -97,6 +97,7 @@ def _wait(
     """Polls until `look(view, elapsed seconds)` returns no reason to wait. Returns the seconds and the last view.
 
     Fails after `timeout_seconds` if given, and otherwise after `stuck_seconds` without progress of any node.
+    Fails at once if it waits for a node that is frozen or partitioned.
     `count` and `goal` are for messages, as in "2 of 3 nodes ready".
     """
     line, progress = ProgressLine(), StartupProgress()
@@ -111,6 +112,8 @@ def _wait(
             if not (waiting := look(view, waited)):
                 return waited, view
             members = [member for member in view.nodes if member.node.id in waiting]
+            if faults := [f"{each.node.id} {each.describe_absence()}." for each in members if each.fault]:
+                raise ClusterError(f"Not all nodes are {goal}. {' '.join(faults)}")
             silent = [each for each in members if not each.report and each.node in backend.topology.nodes]
             if ended := [each.node for each in silent if not each.process.is_running]:
                 check_running(backend, ended)
@@ -210,8 +213,9 @@ def wait_live(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float
     def look(view: ClusterView, waited: float) -> Reasons:
         silent = [each for each in view.nodes if each.node.id in ids and not each.report]
         for each in silent:
-            # Unlike the view, this call raises Conflict if another node responds on the port.
-            Calls(backend).fetch_status(each.node)
+            if not each.fault:
+                # Unlike the view, this call raises Conflict if another node responds on the port.
+                Calls(backend).fetch_status(each.node)
         return {each.node.id: each.reasons() for each in silent}
 
     _wait(backend, look, count=len(ids), goal="up", timeout_seconds=timeout_seconds, stuck_seconds=STUCK_SECONDS_MAX)
@@ -240,12 +244,14 @@ def find_during_election(
 ) -> tuple[Found, ClusterView]:
     """Polls a group until `look` finds enough nodes, such as a leader. Returns these nodes and the last cluster view.
 
-    `needed` says how many are enough. Gives up if too few nodes are running, or after `ELECTION_SECONDS_MAX`.
+    `needed` says how many are enough. Gives up if too few nodes are running, if frozen or partitioned nodes prevent
+    an election, or after `ELECTION_SECONDS_MAX`.
     """
     for _ in poll(ELECTION_SECONDS_MAX):
         view = cluster_view_of(backend, group)
         found = look(view)
         running = sum(member.report is not None or member.process.is_running for member in view.nodes)
-        if len(found) >= needed(view) or running < needed(view):
+        is_blocked = any(member.fault for member in view.nodes) and not view.has_majority(group)
+        if len(found) >= needed(view) or running < needed(view) or is_blocked:
             break
     return found, view

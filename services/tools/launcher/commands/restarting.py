@@ -1,0 +1,126 @@
+"""Implements `mufakat restart`, which restarts nodes so that each group keeps its majority.
+
+Nodes that are down, frozen or partitioned are restarted first and together, because their groups already work without
+them. The other nodes follow one at a time. A ready node has applied everything that was committed when it started, so
+readiness is the only condition for the next step.
+"""
+
+import time
+from collections.abc import Sequence
+
+from ..backends.backend import Backend
+from ..errors import ClusterError
+from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
+from ..inspection.quorum import outages
+from ..inspection.waiting import ELECTION_SECONDS_MAX, poll, wait_live, wait_ready
+from ..printing import echo
+from ..probe import SLOW_PROBE_TIMEOUT_SECONDS
+from ..topology import Node
+from .up_and_down import LauncherContext
+
+
+def restart_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
+    """Restarts the given nodes, or all members that the launcher manages, with the stored settings.
+
+    Stops at the first node that does not become ready. `is_forced` skips the check of the majorities.
+    """
+    backend = context.require_backend()
+    left = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)] or _all_members(backend)
+    done: list[Node] = []
+    try:
+        while left:
+            done += _restart_next(context, left, len(done), is_forced=is_forced)
+            left = [node for node in left if node not in done]
+    except (ClusterError, OSError):
+        if done:
+            echo(_describe_rest(done, left))
+        raise
+    except KeyboardInterrupt:
+        echo(f"Interrupted. The current node may be stopped or still starting. {_describe_rest(done, left)}")
+        raise
+    echo(f"Restarted {_names(done)}.")
+
+
+def _all_members(backend: Backend) -> list[Node]:
+    members = [member.node for member in cluster_view_of(backend).nodes if not member.is_removed]
+    if others := [node for node in members if node not in backend.topology.nodes]:
+        echo(f"Note: this command skips {_names(others)}, which it did not start.")
+    return [node for node in members if node not in others]
+
+
+def _restart_next(context: LauncherContext, left: Sequence[Node], done_count: int, *, is_forced: bool) -> list[Node]:
+    """Restarts the next of the nodes in `left`, and waits until they are ready. Returns these nodes."""
+    home = context.home
+    # The lock covers the check and the restart, so that no other command stops a node in between.
+    with home.exclusive():
+        backend = context.backend(context.settled(home.require_cluster()))
+        members = _choose(backend, [backend.topology.node(node.id) for node in left], is_forced=is_forced)
+        nodes = [member.node for member in members]
+        roles = ", ".join(f"{member.node.id} ({_role(member)})" for member in members)
+        echo(f"[{done_count + len(nodes)}/{done_count + len(left)}] Restarting {roles}.")
+        began = time.monotonic()
+        for node_id in sorted(backend.restart(*nodes)):
+            echo(f"{node_id} did not stop in time and was killed.")
+    wait_live(backend, nodes, timeout_seconds=context.timeout_seconds)
+    view = cluster_view_of(backend)
+    if groups := _without_majority(view, [member for member in view.nodes if member.node in nodes]):
+        raise ClusterError(
+            f"{_names(nodes)} started, but cannot become ready without a majority. {' '.join(view.absences(*groups))}"
+        )
+    wait_ready(backend, nodes, timeout_seconds=context.timeout_seconds)
+    echo(f"{_names(nodes)} {'is' if len(nodes) == 1 else 'are'} ready ({time.monotonic() - began:.1f} s).")
+    return nodes
+
+
+def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[ClusterMember]:
+    """Returns the nodes to restart now. Raises ClusterError if a group would lose its majority."""
+    # A voter may be unready only because of an election, or because it is still catching up. So look again.
+    for _ in poll(ELECTION_SECONDS_MAX):
+        view = cluster_view_of(backend, timeout_seconds=SLOW_PROBE_TIMEOUT_SECONDS)
+        members = [member for member in view.nodes if member.node in left]
+        if absent := [member for member in members if member.absence]:
+            return absent
+        # A leader goes last, so that its group needs only one election.
+        member = min(members, key=lambda each: (not each.reasons(), len(_led_groups(each))))
+        if is_forced:
+            return [member]
+        node_id = member.node.id
+        lost = [group for group in member.memberships if _needs(view, group, node_id)]
+        problems = outages(view, [node_id])
+        if not lost and not problems:
+            return [member]
+        if lost:
+            named = ", ".join(f"`{group}`" for group in lost)
+            problems = [f"{named} would have no majority without it.", *view.absences(*lost)]
+            break
+    raise ClusterError(f"{node_id} was not restarted: {' '.join(problems)} `--force` restarts it anyway.")
+
+
+def _needs(view: ClusterView, group: str, node_id: str) -> bool:
+    """Returns True if the group has a majority only with this node. Unlike `outages`, this also works if the nodes do
+    not report their state, for example because the stored admin token is newer than theirs."""
+    return view.has_majority(group) and not view.has_majority(group, without=[node_id])
+
+
+def _without_majority(view: ClusterView, members: Sequence[ClusterMember]) -> list[str]:
+    groups = (group for each in members for group, membership in each.memberships.items() if membership != "none")
+    return [group for group in groups if not view.has_majority(group)]
+
+
+def _led_groups(member: ClusterMember) -> list[str]:
+    return [group for group in member.node.groups if (state := member.report_of(group)) and state.role == "leader"]
+
+
+def _role(member: ClusterMember) -> str:
+    if member.absence or not member.report:
+        return member.absence or "role unknown"
+    return f"leader of {', '.join(led)}" if (led := _led_groups(member)) else "follower"
+
+
+def _describe_rest(done: Sequence[Node], left: Sequence[Node]) -> str:
+    command = " ".join(["mufakat restart", *(node.id for node in left)])
+    return f"Restarted and ready: {_names(done) or 'none'}. `{command}` continues."
+
+
+def _names(nodes: Sequence[Node]) -> str:
+    return ", ".join(node.id for node in nodes)
