@@ -7,12 +7,14 @@ import subprocess
 import pytest
 import yaml
 
+from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.variable_names import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.tools.launcher.backends.compose_files import port_variable
 from mufakat_server.services.tools.launcher.backends.docker_engine import COMPOSE_FOLDER, call_docker, detect_engine
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.topology import REDIS_PORT, TOPOLOGIES
+from tests.cluster.test_partitions_default import COMPOSE_CASES
 from tests.cluster.test_redis_ports import served
 from tests.cluster.tools import call, free_port_offset, is_ready, wait_until
 from tests.docker.conftest import ENVIRON
@@ -47,6 +49,7 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
         wait_until(lambda: all(is_ready(node.client_port) for node in topology.nodes), timeout_seconds=90)
         (id,) = {call(node.client_port, "/health")[1]["cluster"] for node in topology.nodes}
         assert re.fullmatch("[0-9a-f]{16}", id)
+        assert all(call(node.client_port, "/status")[1]["partitions_allowed"] for node in topology.nodes)
         compose("down")
         compose("up --detach")
         wait_until(lambda: all(is_ready(node.client_port) for node in topology.nodes), timeout_seconds=90)
@@ -73,6 +76,19 @@ def test_any_node_pulls_a_given_image_but_not_the_default_image(base_image, file
     assert "pull_policy" not in services.pop("node1")
     policies = {service.get("pull_policy") for service in services.values() if "mufakat" in service["image"]}
     assert policies == {"never" if has_policies and not given else None}
+
+
+@pytest.mark.parametrize("file", ["docker-compose.yml", "docker-compose.combined.yml"])
+@pytest.mark.parametrize(("given", "expected"), COMPOSE_CASES)
+def test_compose_allows_partitions_by_default_only_on_loopback(base_image, file, given, expected):
+    command = [*detect_engine().compose, "-f", file, "config"]
+
+    printed = subprocess.check_output(command, cwd=COMPOSE_FOLDER, env=ENVIRON | given)
+
+    services = yaml.safe_load(printed)["services"].values()
+    environs = [each["environment"] for each in services if "mufakat" in each["image"]]
+    found = [load_settings({name: str(value or "") for name, value in each.items()}) for each in environs]
+    assert {expected} == {settings.allow_partitions for settings in found}
 
 
 def test_only_the_container_with_the_busy_redis_port_turns_it_off(tmp_path, built_image):

@@ -1,21 +1,32 @@
 """Tests a cluster in containers that are built from the Dockerfile and run by the compose files."""
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from mufakat_server.services.tools.launcher.backends.docker_engine import call_docker
+from mufakat_server.services.tools.launcher.commands.configuring import set_settings
 from mufakat_server.services.tools.launcher.commands.members import scale
-from mufakat_server.services.tools.launcher.commands.nodes import kill_leader, start_nodes, stop_nodes
+from mufakat_server.services.tools.launcher.commands.nodes import (
+    freeze_nodes,
+    kill_leader,
+    kill_nodes,
+    start_nodes,
+    stop_nodes,
+    thaw_nodes,
+)
+from mufakat_server.services.tools.launcher.commands.restarting import restart_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
+from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from tests.cluster.load import Clients
 from tests.cluster.session_replay import play
 from tests.cluster.test_recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
-from tests.cluster.tools import ask, call, wait_until
-from tests.docker.conftest import PROJECT
+from tests.cluster.tools import NODES, ask, call, states, wait_until
+from tests.docker.conftest import ENVIRON, PROJECT
 
 pytestmark = pytest.mark.docker
 
@@ -158,12 +169,61 @@ def test_stopped_container_transfers_its_leadership(combined):
     assert combined.backend.processes()[leader].state == "stopped"
 
 
+def test_frozen_container_can_be_thawed_stopped_and_killed(combined):
+    context, backend, leader = combined.surroundings, combined.backend, combined.leader("lock")
+    node = backend.topology.node(leader)
+
+    freeze_nodes(context, [leader])
+    assert states(context)[leader] == "frozen"
+    assert combined.leader("lock") != leader
+    assert backend.log_tail(node, 1) and "frozen" in backend.audit_tail(node, 1)[0]
+    with pytest.raises(ClusterError, match=f"`mufakat thaw {leader}`"):
+        up(context, UpOptions())
+    thaw_nodes(context, [])
+    combined.start(leader)
+
+    for end, state in ((stop_nodes, "stopped"), (kill_nodes, "dead")):
+        call_docker("pause", container_of(leader))
+        end(context, [leader])
+        assert states(context)[leader] == state
+        combined.start(leader)
+
+
+def test_restart_gives_the_containers_new_settings_and_loses_no_write(combined):
+    """The shell of `restart` lacks the MUFAKAT_IMAGE of `up`. The containers must keep their image."""
+    alias = "mufakat:restart-test"
+    call_docker("tag", combined.surroundings.environ["MUFAKAT_IMAGE"], alias)
+    context = replace(combined.surroundings, environ=ENVIRON)
+
+    def allowed() -> list[bool]:
+        return [call(port, "/status")[1]["partitions_allowed"] for port in combined.ports()]
+
+    try:
+        assert allowed() == [True] * 3
+        with pytest.raises(Conflict, match=r"the cluster runs on 127\.0\.0\.1"):
+            restart_nodes(replace(context, environ={**ENVIRON, "MUFAKAT_PUBLISH": "127.0.0.2"}), [])
+        freeze_nodes(context, ["node2"])
+        restart_nodes(replace(context, environ={**ENVIRON, "MUFAKAT_IMAGE": alias}), ["node2"])
+        set_settings(context, ["allow-partitions=false"])
+
+        with Clients(combined.ports(), pause_seconds=0.01) as clients:
+            restart_nodes(context, [])
+
+        images = call_docker("inspect", "--format", "{{.Config.Image}}", *map(container_of, NODES)).split()
+        assert (allowed(), [image == alias for image in images]) == ([False] * 3, [False, True, False])
+        assert clients.missing(combined.ports()[0]) == []
+    finally:
+        set_settings(context, ["allow-partitions="])
+        call_docker("image", "rm", "--force", "--no-prune", alias)
+
+
 def test_down_keeps_the_volumes_and_down_with_wipe_removes_everything(shared_combined, combined):
-    """After the next `up`, the new containers have the stored data."""
+    """After the next `up`, the new containers have the stored data. `down` also removes a frozen container."""
     surroundings, port = combined.surroundings, combined.ports()[0]
     body = {"key": "kept", "client_id": "ana", "ttl": 600}
     assert ask(port, "/lock/acquire", body)[1]["ok"] is True
 
+    freeze_nodes(surroundings, ["node3"])
     down(surroundings, wipe=False)
     assert things_of_the_project().keys() == {"volume"}
     up(surroundings, UpOptions())
