@@ -57,12 +57,14 @@ def test_node_that_was_frozen_by_hand_is_shown_without_a_probe(stubs, monkeypatc
 
 
 @pytest.mark.long
-def test_freeze_warns_of_a_lost_majority_and_thaw_resumes_all_nodes(stubs):
+def test_freeze_and_scale_report_a_lost_majority_and_thaw_resumes_all_nodes(stubs):
     first, again, second = (mufakat(stubs.home, "freeze", node_id) for node_id in ("node3", "node3", "node2"))
 
     assert first.output == "node3 is frozen. `mufakat thaw node3` resumes it.\n"
     assert (again.exit_code, "already frozen" in again.output) == (0, True)
     assert "without node2, only 1 of 3 voters would be available (node3 is frozen)" in second.stderr
+    scaled = mufakat(stubs.home, "scale", "4")
+    assert (scaled.exit_code, THAW in scaled.stderr, running(stubs.home)) == (1, True, list(NODES))
     assert mufakat(stubs.home, "thaw", "node1").output == "node1 is not frozen (running).\n"
     assert mufakat(stubs.home, "thaw").output == "node2 was resumed.\nnode3 was resumed.\n"
     assert mufakat(stubs.home, "thaw").output == "No node is frozen.\n"

@@ -123,7 +123,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
         if len({member.memberships.get(each, "none") != "none" for each in groups}) > 1:
             remove_member(context, target, member.node.id)
     backend = context.require_backend()
-    while len(ids := [member.node.id for member in cluster_view_of(backend, group).members(group)]) != count:
+    while len(ids := _member_ids(backend, group, count)) != count:
         if len(ids) < count:
             node_id = _free_id(backend, group)
             add_member(context, target, node_id, "")
@@ -141,6 +141,16 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
     for node_id in ids:
         wait_votes(backend, node_id, groups, timeout_seconds=context.timeout_seconds)
     echo(f"The group {group} has {count} nodes: {', '.join(ids)}.")
+
+
+def _member_ids(backend: Backend, group: str, count: int) -> list[str]:
+    """Returns the ids of the group's members. Raises ClusterError if their number cannot change to `count`."""
+    view = cluster_view_of(backend, group)
+    ids = [member.node.id for member in view.members(group)]
+    # Check this before a new node starts, because that node would keep running without joining the group.
+    if len(ids) != count and not view.has_majority(group):
+        raise ClusterError(f"The group {group} needs a majority to change its size. {' '.join(view.absences(group))}")
+    return ids
 
 
 def _free_id(backend: Backend, group: str) -> str:
