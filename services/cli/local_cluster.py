@@ -20,9 +20,10 @@ def find_here() -> ConnectionInfo | None:
         return None
     backend = context.backend(cluster)
     calls = Calls(backend)
-    # A frozen node would delay every command by the timeout of its probe.
-    processes = backend.processes()
-    nodes = [node for node in backend.topology.nodes if not processes[node.id].is_frozen]
+    # Skip frozen nodes, whose probes would time out. Do not ask Docker: it is slow, and this user may lack access.
+    processes = backend.processes() if cluster.record.mode == "local" else {}
+    frozen = {node_id for node_id, process in processes.items() if process.is_frozen}
+    nodes = [node for node in backend.topology.nodes if node.id not in frozen]
     reports = calls.fetch_statuses(nodes)
     addresses = [calls.address(node) for node in nodes if isinstance(reports[node.id], NodeReport)]
     if not addresses:

@@ -11,7 +11,6 @@ from tests.cluster.tools import free_port_offset
 @pytest.mark.long
 def test_experiments_have_the_outcomes_that_the_page_shows(tmp_path):
     with shell_for_make(tmp_path, free_port_offset("separated"), "separated") as reader:
-        reader.type("export MUFAKAT_ALLOW_PARTITIONS=true")
         reader.type("make up")
 
         run_in_sh(reader)

@@ -196,7 +196,7 @@ def test_commands_report_a_partition_and_restart_ends_it(shared):
     home = shared.surroundings.home
     try:
         assert call(shared.port("node3"), "/admin/partition", {"seconds": 3_600})[0] == 200
-        described = r"is partitioned for another 3\d\d\d s; `mufakat heal` ends this"
+        described = r"is partitioned from its peers on request, for another [^;]+; `mufakat heal` ends this"
         row = rf"(?s)node3 +lock +\S+ +\d+ +partitioned.*node3: {described}"
 
         # On a busy host, a probe can time out before the node has reported its partition.

@@ -7,10 +7,9 @@ leader, from the most up-to-date node.
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from math import ceil
 from pathlib import Path
 
-from mufakat_cli.reports import GroupReport, NodeReport, describe_too_old, latest_reports
+from mufakat_cli.reports import GroupReport, NodeReport, describe_partition, describe_too_old, latest_reports
 from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.services.server.process_file import probe_any_release
 
@@ -58,9 +57,8 @@ class ClusterMember:
         that waits for the next write. Returns "" if there is nothing to describe."""
         if self.process.is_frozen:
             return f"is frozen; `mufakat thaw {self.node.id}` resumes it"
-        if self.report and (partition := self.report.partition):
-            when = "is partitioned for another" if partition.active else "will be partitioned by a write in the next"
-            return f"{when} {ceil(partition.seconds_left)} s; `mufakat heal` ends this"
+        if self.report and (partition := describe_partition(self.report)):
+            return f"{partition}; `mufakat heal` ends this"
         return f"is {self.absence}; `mufakat start {self.node.id}` starts it" if self.absence else ""
 
     def report_of(self, group: str) -> GroupReport | None:
