@@ -150,7 +150,9 @@ class Driver(ABC, Generic[StateMachineT]):
         if core.log.last_index != self._last_index:
             self._on_log_changed(now_ms)
         if state.term != term:
-            self._on_term_changed(now_ms - leader_contact_ms)
+            self._on_term_changed(leader_contact_ms)
+        if self.proposals.paused_until_ms is not None:
+            self.proposals.review_pause(now_ms)
         if self.proposals.arrived:
             self.proposals.feed(now_ms)
         if self.reads.count:
@@ -245,15 +247,14 @@ class Driver(ABC, Generic[StateMachineT]):
         # Messages leave the transport at the end of a turn.
         self.wake()
 
-    def _on_term_changed(self, leader_silence_ms: int) -> None:
+    def _on_term_changed(self, leader_contact_ms: int) -> None:
         """Stops waiting for the old leader's replies. A pre-vote is no reason to do so: this node forgets its
         leader, but a leader that was only slow still replies.
 
-        A leader that was heard just now has usually transferred its leadership. It rejects the commands that are on
-        their way to it, and they then go to its successor. Without that wait, their outcome would be unknown.
+        A leader that was heard just now has usually transferred its leadership, so it gets a little more time. It
+        rejects the commands that are on their way to it. Without its reply, their outcome would be unknown.
         """
-        if leader_silence_ms >= self.core.timeouts.min_ms // 2:
-            self.proposals.on_leader_lost()
+        self.proposals.on_term_changed(leader_contact_ms + self.core.timeouts.min_ms // 2)
         self.reads.ask_again()
 
     def _apply_committed(self, withheld: Withheld) -> None:

@@ -35,13 +35,14 @@ class Transferring(NodeView, Protocol):
     def why_no_leader(self) -> RaftError: ...
 
 
-async def hand_over(node: Transferring, within_seconds: float) -> bool:
-    """Transfers leadership to the connected voter with the highest match index. Returns False if there is no such
-    voter, or if the transfer takes too long."""
+async def hand_over(node: Transferring, within_seconds: float) -> None:
+    """Tries to transfer the leadership to the connected voter with the highest match index."""
+    core, give_up = node.core, asyncio.get_running_loop().time() + within_seconds
+    # A requested transfer may be pending, and may fail.
+    await _wait_until(lambda: not core.transfer.to, give_up)
     successors = _successors(node)
-    if not successors or not (node.core.transfer.to or node.transfer_leadership(successors[0])):
-        return False
-    return await _wait_until(lambda: node.core.state.role is not Role.LEADER, within_seconds)
+    if successors and node.transfer_leadership(successors[0]):
+        await _wait_until(lambda: core.state.role is not Role.LEADER, give_up)
 
 
 async def transfer(node: Transferring, transport: Transport, to: NodeId) -> tuple[NodeId, NodeId]:
@@ -54,8 +55,10 @@ async def transfer(node: Transferring, transport: Transport, to: NodeId) -> tupl
         OutcomeUnknown: the leader has not replied.
         RaftError: there is no leader, or this node is closed.
     """
-    core = node.core
-    await _wait_until(lambda: bool(core.state.leader or node.closed), node.config.leader_wait_ms / 1000)
+    core, time = node.core, asyncio.get_running_loop().time
+    if node.id not in core.configuration.members or not node.admitted:
+        raise TransferFailed(f"{node.id} is not a member of `{node.group}`; ask another node")
+    await _wait_until(lambda: bool(core.state.leader or node.closed), time() + node.config.leader_wait_ms / 1000)
     leader = core.state.leader
     if node.closed is not None or leader == NO_NODE:
         raise node.closed or node.why_no_leader()
@@ -69,8 +72,8 @@ async def transfer(node: Transferring, transport: Transport, to: NodeId) -> tupl
         raise TransferFailed(reply.refusal)
     if reply.successor == leader:
         return leader, leader
-    wait_seconds = TRANSFER_TIMEOUTS_MAX * core.timeouts.max_ms / 1000
-    await _wait_until(lambda: core.state.leader not in (NO_NODE, leader) or node.closed is not None, wait_seconds)
+    give_up = time() + TRANSFER_TIMEOUTS_MAX * core.timeouts.max_ms / 1000
+    await _wait_until(lambda: core.state.leader not in (NO_NODE, leader) or node.closed is not None, give_up)
     elected = core.state.leader
     if elected == NO_NODE or node.closed is not None:
         raise OutcomeUnknown(f"the transfer to {reply.successor} has begun, but this node has not seen its result")
@@ -105,15 +108,13 @@ def start_transfer(node: Transferring, to: NodeId) -> TransferReply:
 
 
 def _successors(node: Transferring) -> list[NodeId]:
-    """Returns the connected voters. Those with the highest match index come first."""
+    """Returns the connected voters, by their match index and then by their last reply. The best one is first."""
     connected, progress = node.connected_peers(), node.core.progress
-    voters = [peer for peer in node.core.configuration.voters if peer in connected]
-    return sorted(voters, key=lambda peer: -progress[peer].match_index if peer in progress else 0)
+    voters = [peer for peer in node.core.configuration.voters if peer in connected and peer in progress]
+    return sorted(voters, key=lambda peer: (-progress[peer].match_index, node.silence_ms(peer)))
 
 
-async def _wait_until(is_done: Callable[[], bool], seconds: float) -> bool:
-    loop = asyncio.get_running_loop()
-    give_up = loop.time() + seconds
-    while not is_done() and loop.time() < give_up:  # noqa: ASYNC110 - see POLL_SECONDS
+async def _wait_until(is_done: Callable[[], bool], give_up: float) -> None:
+    """Returns when `is_done`, or at the event loop's time `give_up`."""
+    while not is_done() and asyncio.get_running_loop().time() < give_up:  # noqa: ASYNC110 - see POLL_SECONDS
         await asyncio.sleep(POLL_SECONDS)
-    return is_done()

@@ -226,6 +226,8 @@ class RaftLog:
         """Replaces the whole log with a leader's snapshot (paper 7). Nothing is durable until it is written."""
         assert snapshot.index > self.commit_index, "the snapshot must be newer than the commit index"
         self.snapshot = snapshot
+        # A snapshot does not tell which entries it has replaced, or restored.
+        self._overwritten.clear()
         self._entries.clear()
         self._ends.clear()
         self._base_bytes = 0

@@ -11,6 +11,9 @@ the command was forwarded or appended.
 A follower forwards commands in numbered batches. It accepts a reply only from the node that got the batch. The
 numbers start at a random value, so that a late reply from before a restart does not match a new batch.
 
+A leader that is transferring its leadership rejects batches. The follower then *pauses*: it sends nothing until the
+next term has begun and all its batches are answered. Then it sends the waiting commands in their original order.
+
 The leader's application may *hold* single commands back (`Proposals.gate`). Other commands pass them.
 """
 
@@ -73,6 +76,8 @@ class Proposal(Struct, eq=False):
     offset: int = 0
     #: The position of the command within a shared entry. None means that the entry is not shared.
     part: int | None = None
+    #: The position in the order of arrival.
+    number: int = 0
 
     def fail(self, error: Exception) -> None:
         if not self.future.done():
@@ -164,6 +169,11 @@ class Proposals:
         self._last_batch = random.getrandbits(61)
         #: The batch of the latest reply. Replies arrive in order, so an earlier batch or its reply was lost.
         self._replied_batch = 0
+        #: The latest end of the pause, or None if there is no pause.
+        self.paused_until_ms: int | None = None
+        #: True if a new term has begun during the pause. All forwarded batches are then at a former leader.
+        self._is_leader_former = False
+        self._last_number = 0
         self.appended = AppendedProposals()
         #: Applied writes whose response must wait, because another node may still serve the old value from its cache.
         #: When no node can do so anymore, the leader *releases* the response. Maps index -> (proposals, result).
@@ -182,13 +192,14 @@ class Proposals:
 
     def add(self, proposal: Proposal) -> None:
         self.count += 1
+        self._last_number = proposal.number = self._last_number + 1
         self.memory_bytes += len(proposal.command) + PROPOSAL_OVERHEAD_BYTES
         self.arrived.append(proposal)
 
     def feed(self, now_ms: int) -> None:
-        """Appends the proposals in `arrived` to the log, or forwards them. Does nothing if no leader is known."""
+        """Appends or forwards the proposals in `arrived`. Does nothing without a leader or in a pause."""
         state = self._core.state
-        if state.role is not Role.LEADER and state.leader == NO_NODE:
+        if self.paused_until_ms is not None or (state.role is not Role.LEADER and state.leader == NO_NODE):
             return
         batch: list[Proposal] = []
         given_up: list[Proposal] = []
@@ -280,6 +291,8 @@ class Proposals:
                 proposal.offset = 0
         elif message.refused:
             self._on_refused(proposals, message.refused)
+            if message.refused == REFUSED_NOT_LEADING and self.paused_until_ms is None:
+                self.paused_until_ms = self._core.now_ms + self._core.config.heartbeat_ms
         elif message.index <= applied_index:
             # The entry was applied before the reply arrived, so its result was not kept.
             self._fail(proposals, OutcomeUnknown("the leader's reply arrived after the entry was applied"))
@@ -288,6 +301,21 @@ class Proposals:
             for proposal in proposals:
                 if proposal.extension is not None:
                     proposal.extension.appended_ms = self._core.now_ms
+
+    def on_term_changed(self, wait_until_ms: int) -> None:
+        """Gives the former leader until `wait_until_ms` to answer the batches that were forwarded to it."""
+        if self._forwarded or self.paused_until_ms is not None:
+            self.paused_until_ms, self._is_leader_former = wait_until_ms, True
+
+    def review_pause(self, now_ms: int) -> None:
+        """Ends the pause if its time is over, or if the former leader has answered all batches."""
+        assert self.paused_until_ms is not None
+        if now_ms < self.paused_until_ms and (self._forwarded or not self._is_leader_former):
+            return
+        if self._is_leader_former:
+            self.on_leader_lost()
+        self.paused_until_ms, self._is_leader_former = None, False
+        self.arrived = deque(sorted(self.arrived, key=attrgetter("number")))
 
     def on_leader_lost(self, leader: NodeId | None = None) -> None:
         """Fails the batches forwarded to `leader`, or to any node. It is unknown whether they were appended."""

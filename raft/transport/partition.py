@@ -34,6 +34,7 @@ class Partition:
         #: True while the partition waits for the write with which it begins.
         self.is_armed = False
         self._ending: asyncio.TimerHandle | None = None
+        self._end_s = 0.0
         self._healed = asyncio.Event()
         #: The open streams. A muted stream has the timer that closes it.
         self._streams: dict[Stream, asyncio.TimerHandle | None] = {}
@@ -43,7 +44,7 @@ class Partition:
         """The time until the partition ends by itself, or None if it is neither active nor armed."""
         if self._ending is None:
             return None
-        return max(0.0, self._ending.when() - asyncio.get_running_loop().time())
+        return max(0.0, self._end_s - asyncio.get_running_loop().time())
 
     def start(self, seconds: float, *, at_next_write: bool = False) -> None:
         """Starts a partition that ends `seconds` from now. If one is already active, only its end changes.
@@ -53,7 +54,9 @@ class Partition:
         """
         if self._ending is not None:
             self._ending.cancel()
-        self._ending = asyncio.get_running_loop().call_later(seconds, self.heal)
+        loop = asyncio.get_running_loop()
+        # Store the time, because for a delay below 1 ms, uvloop returns a handle without `when`.
+        self._ending, self._end_s = loop.call_later(seconds, self.heal), loop.time() + seconds
         if at_next_write and not self.is_active:
             self.is_armed = True
         elif not self.is_active:

@@ -178,6 +178,56 @@ def test_any_node_moves_the_leadership_to_any_node_and_no_write_fails(world):
     assert {each["code"] for each in answers} == {200}
 
 
+@pytest.mark.parametrize("event", ["transfer", "stop"])
+def test_pipelined_writes_of_a_follower_keep_their_order_when_the_leader_hands_over(world, event):
+    async def write():
+        url = f"{world.url(follower)}/stream"
+        async with aiohttp.ClientSession() as session, session.ws_connect(url) as stream:
+            await stream.receive()
+            for number in range(200):
+                body = {"key": "k", "client_id": f"c{number}", "mode": "S"}
+                await stream.send_json([[number + 1, "lock.acquire", body]])
+                if number == 50 and event == "stop":
+                    world.nodes[leader].stop()
+                elif number == 50:
+                    others.append(asyncio.ensure_future(request(world, leader, "/admin/transfer_leader", {})))
+                await asyncio.sleep(0.0002)
+            answers = []
+            while len(answers) < 200:
+                answers += await stream.receive_json()
+        await asyncio.gather(*others)
+        return sorted(answers)
+
+    (leader, _, follower), others = roles(world), []
+    answers = world.run(write())
+
+    assert {status for _, status, _ in answers} == {200}
+    tokens = [body["token"] for *_, body in answers]
+    assert (tokens, roles(world)[0] != leader) == (sorted(set(tokens)), True)
+
+
+def test_a_leader_that_stops_during_a_failing_transfer_still_hands_over(world):
+    async def ask_and_stop():
+        asking = asyncio.ensure_future(request(world, other, "/admin/transfer_leader", {"to": silent}))
+        await asyncio.sleep(0.1)
+        world.nodes[leader].stop()
+        await asking
+
+    leader, silent, other = roles(world)
+    world.nodes[silent].freeze()
+    world.run(ask_and_stop())
+
+    assert ask(world, other, "/health")["leader"] == other
+
+
+def test_a_transfer_prefers_the_follower_that_has_replied_last(world):
+    leader, silent, other = roles(world)
+    world.nodes[silent].freeze()
+    world.sleep(0.2)
+
+    assert ask(world, leader, "/admin/transfer_leader", {})["leader"] == other
+
+
 @pytest.mark.parametrize("fault", ["freeze", "kill", "partition"])
 def test_a_transfer_avoids_a_follower_that_does_not_respond(world, fault):
     leader, silent, other = roles(world)

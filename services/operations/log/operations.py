@@ -38,8 +38,8 @@ class LogEntry(Struct):
 
 class Log(Answer, kw_only=True):
     """This node's log of one group. Each of the `entries` has `index`, `term`, `committed` and a `description`, which
-    never contains values. Entries before `first_index` exist only in a snapshot. `overwritten` lists the most recent
-    uncommitted entries that a later leader has replaced since this node started."""
+    never contains values. Entries before `first_index` exist only in a snapshot. `overwritten` lists up to 32
+    uncommitted entries that a later leader has replaced, since this node last started or received a snapshot."""
 
     node: str
     group: str

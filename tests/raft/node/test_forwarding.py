@@ -277,22 +277,51 @@ async def test_forwarded_command_survives_a_pre_vote_but_not_a_new_term():
     assert isinstance(second.exception(), OutcomeUnknown)
 
 
-@pytest.mark.parametrize("is_rejected", [True, False])
-async def test_forwarded_command_waits_for_the_reply_of_a_leader_that_has_just_handed_over(is_rejected):
-    node, future = Waiting(0), asyncio.get_running_loop().create_future()
-    node.grow(after_ms=1)
-    node.proposals.add(Proposal(b"x", future, 5_000, 5_000))
-    node.turn(1_002, [], [])
-    node.turn(1_003, [AppendEntries("y", "f", 6, 1, 1, 5, 1, ())], [])
-    (first,) = [message for message in node.sent if isinstance(message, Forward)]
-    assert not future.done()
+def forwarded(node):
+    return [(each.to, *each.commands) for each in node.sent if isinstance(each, Forward) and each.commands]
 
-    if is_rejected:
-        node.turn(1_004, [ForwardReply("x", "f", first.batch, 6, 0, REFUSED_NOT_LEADING)], [])
-        assert [message.to for message in node.sent if isinstance(message, Forward)] == ["x", "y"]
+
+def propose(node, command, now_ms):
+    future = asyncio.get_running_loop().create_future()
+    node.proposals.add(Proposal(command, future, 5_000, 5_000))
+    node.turn(now_ms, [], [])
+    return future
+
+
+def rejection(node):
+    batch = [each.batch for each in node.sent if isinstance(each, Forward)][-1]
+    return ForwardReply("x", "f", batch, 5, 0, REFUSED_NOT_LEADING)
+
+
+@pytest.mark.parametrize("end", ["rejection", "lost connection", "silence"])
+async def test_follower_waits_briefly_for_the_reply_of_a_leader_that_has_just_handed_over(end):
+    node = Waiting(0)
+    node.grow(after_ms=1)
+    first = propose(node, b"first", 1_002)
+    node.turn(1_003, [AppendEntries("y", "f", 6, 1, 1, 5, 1, ())], [])
+    propose(node, b"second", 1_004)
+    assert (first.done(), forwarded(node)) == (False, [("x", b"first")])
+
+    if end == "rejection":
+        node.turn(1_005, [rejection(node)], [])
+        assert forwarded(node)[1:] == [("y", b"first", b"second")]
     else:
-        node.turn(1_004, [], ["x"])
-        assert isinstance(future.exception(), OutcomeUnknown)
+        node.turn(1_005, [], ["x"]) if end == "lost connection" else node.turn(1_310, [], [])
+        assert isinstance(first.exception(), OutcomeUnknown)
+        assert forwarded(node)[1:] == [("y", b"second")]
+
+
+async def test_rejected_command_returns_to_the_same_leader_only_after_a_heartbeat_interval():
+    node = Waiting(0)
+    node.grow(after_ms=1)
+    propose(node, b"first", 1_002)
+    node.turn(1_003, [rejection(node)], [])
+    propose(node, b"second", 1_040)
+    assert forwarded(node) == [("x", b"first")]
+
+    node.turn(1_060, [], [])
+
+    assert forwarded(node)[1:] == [("x", b"first", b"second")]
 
 
 async def test_deadline_keeps_only_its_own_forwarded_command_and_only_until_a_later_batch_is_answered():

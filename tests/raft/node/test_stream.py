@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+import uvloop
 from aiohttp import ClientSession, WSMsgType, web
 
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
@@ -20,9 +21,11 @@ from mufakat_server.raft.transport import client as client_module
 from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
 from mufakat_server.raft.transport.codec import decode_frame
 from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.partition import Partition
 from mufakat_server.raft.transport.peers import JoinClient
 from mufakat_server.raft.transport.send_queue import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
 from mufakat_server.raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT, Stream
+from mufakat_server.raft.transport.timeouts import PeerTimeouts
 from tests.helpers import eventually, patch_dns, serving
 from tests.raft.node.peer_stubs import SECRET, Receiver, linked, listening, peers_of
 
@@ -325,3 +328,13 @@ async def test_peer_that_has_moved_is_reached_at_its_new_address(node):
             assert await link.inquire("lock", b"") == b""
             assert await asker.ask(*request) is not None
             await asker.close()
+
+
+def test_a_partition_below_a_millisecond_works_on_uvloop():
+    async def start():
+        partition = Partition(PeerTimeouts())
+        partition.start(0.0001)
+        assert partition.seconds_left <= 0.001
+        await eventually(lambda: not partition.is_active)
+
+    uvloop.run(start())
