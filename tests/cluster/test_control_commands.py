@@ -37,11 +37,12 @@ def wait_printed(expected: str, line: str, environ: dict[str, str]) -> Result:
 
 
 @pytest.mark.long
-def test_without_the_setting_only_partitions_are_rejected(shared):
-    environ = {"MUFAKAT_NODES": f"127.0.0.1:{shared.port('node1')}"}
+def test_without_the_setting_only_partitions_are_rejected(tmp_path):
+    with running_cluster(tmp_path, {"MUFAKAT_ALLOW_PARTITIONS": "false"}) as cluster:
+        environ = {"MUFAKAT_NODES": f"127.0.0.1:{cluster.port('node1')}"}
 
-    rejected = wait_printed("Partitions are disabled on node2", "partition node2", environ)
-    moved = wait_printed('"ok": true', "transfer-leader --group queue --json", environ)
+        rejected = wait_printed("Partitions are disabled on node2", "partition node2", environ)
+        moved = wait_printed('"ok": true', "transfer-leader --group queue --json", environ)
 
     assert (1, 0) == (rejected.exit_code, moved.exit_code)
     told = json.loads(moved.stdout)

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import subprocess
+from dataclasses import replace
 
 import pytest
 
@@ -21,7 +22,7 @@ from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from tests.cluster.load import Clients
 from tests.cluster.test_cluster_settings import environ_of
-from tests.cluster.tools import NODES, call, mark, mufakat, running, states, wait_until
+from tests.cluster.tools import NODES, ask, call, mark, mufakat, running, running_cluster, states, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -226,3 +227,19 @@ def test_freeze_scale_and_restart_lose_no_acknowledged_write(combined):
 
     assert running(context.home) == list(NODES)
     assert clients.missing(combined.ports()[0]) == []
+
+
+@pytest.mark.nightly
+def test_restart_with_a_new_admin_token_still_keeps_the_majority(tmp_path, capsys):
+    with running_cluster(tmp_path, {"MUFAKAT_AUTH_TOKENS": "admin:the-old-admin-token"}) as cluster:
+        context = replace(cluster.surroundings, environ={**cluster.surroundings.environ, "MUFAKAT_AUTH_TOKENS": ""})
+        headers = {"Authorization": "Bearer the-old-admin-token"}
+        assert ask(cluster.port("node3"), "/admin/partition", {"seconds": 600}, headers=headers)[0] == 200
+        wait_until(lambda: call(cluster.port("node3"), "/readyz")[0] == 503)
+        set_settings(context, ["MUFAKAT_AUTH_TOKENS=admin:the-new-admin-token"])
+
+        with pytest.raises(ClusterError, match=r"node1 was not restarted: .*node3.*cannot be confirmed"):
+            restart_nodes(context, ["node1"])
+        restart_nodes(context, [])
+
+    assert "[1/3] Restarting node3" in capsys.readouterr().out

@@ -14,7 +14,7 @@ from .advice import advice
 from .connection import Cluster, with_cluster_and_json
 from .live import repeat, watch_option
 from .output import print_table, visible
-from .reports import NodeReport, describe_partition, status_cells, status_of_node
+from .reports import NodeReport, describe_partition, isolated, status_cells, status_of_node
 from .site import Member, NodeResponses, Site, members_of, reports_of
 from .version import differing
 
@@ -48,7 +48,11 @@ async def _fetch_status(cluster: Cluster) -> NodeResponses:
 
 def _print(responses: NodeResponses) -> None:
     members, reports = members_of(responses), reports_of(responses)
-    rows = [(each.node, each.group, each.state, *status_cells(each.membership, each.known)) for each in members]
+    states = dict.fromkeys(isolated(reports), "partitioned")
+    rows = [
+        (each.node, each.group, states.get(each.node, each.state), *status_cells(each.membership, each.known))
+        for each in members
+    ]
     print_table(HEADINGS, rows)
     for node, report in reports.items():
         if partition := describe_partition(report):
@@ -82,7 +86,7 @@ def document(responses: NodeResponses) -> dict[str, Any]:
 
 
 def _node(node: str, report: NodeReport | None, members: list[Member]) -> dict[str, Any]:
-    states = {member.state for member in members}
+    states = {"partitioned"} if report and isolated({node: report}) else {member.state for member in members}
     return status_of_node(
         node,
         report,

@@ -1,4 +1,4 @@
-"""Fetches `/health` and `/status` from a node. If the node is unreachable, the result is an error text.
+"""Fetches `/health`, `/readyz` and `/status` from a node. If the node is unreachable, the result is an error text.
 
 A node of another cluster may listen on the same port, so the caller must check the cluster id.
 """
@@ -23,6 +23,11 @@ def ask_health(host: str, port: int, timeout_seconds: float = PROBE_TIMEOUT_SECO
     if status != 200 or not answer:
         return f"returns {status} for /health: it is another program, or another version of mufakat"
     return str(answer.get("id", "")), answer.get("cluster") or None
+
+
+def is_ready(host: str, port: int) -> bool:
+    """Returns True if `/readyz` succeeds. Needs neither a token nor TLS."""
+    return call((host, port), "/readyz", timeout_seconds=PROBE_TIMEOUT_SECONDS)[0] == 200
 
 
 def of_cluster(id: str | None) -> str:

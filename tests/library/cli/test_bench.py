@@ -171,15 +171,28 @@ def test_a_nearly_full_cache_is_not_loaded(port, limits, value, size):
 
 
 @pytest.mark.nightly
-def test_a_run_stops_if_others_fill_the_cache(port):
+def test_a_run_stops_at_the_limit_of_a_group(port):
+    admin(port, "/admin/limits", {"group": "queue", "limits": {"bytes_max": 1 << 20}})
+
+    result = bench(port, "queue", "--clients", "16", "--size", "600000", "--seconds", "100")
+
+    admin(port, "/admin/limits", {"group": "queue", "limits": {"bytes_max": None}})
+    assert (1, True) == (result.exit_code, "reached a limit of `queue`" in result.stderr)
+    assert is_empty(port)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("count", [85, 100])
+def test_a_run_stops_if_others_fill_the_cache(port, count):
+    """A hundred keys evict those of the run. That is no loss, and the run must not create them again."""
     admin(port, "/admin/limits", {"group": "cache", "limits": {"lines_max": 100}})
 
     with started(port, "cache", stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
-        wait_until(lambda: names(port)["keys"], timeout_seconds=START_SECONDS_MAX)
-        keys = fill(port, 85)
-        _, errors = process.communicate()
+        wait_until(lambda: len(names(port)["keys"]) == 8, timeout_seconds=START_SECONDS_MAX)
+        keys = fill(port, count)
+        output, errors = process.communicate()
 
-    assert (1, True) == (process.returncode, "could cause evictions" in errors)
+    assert (1, True, False) == (process.returncode, "could cause evictions" in errors, "LOST" in output)
     assert keys == names(port)["keys"]
 
 

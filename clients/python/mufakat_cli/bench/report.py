@@ -151,7 +151,7 @@ def _sentences(result: Result) -> list[str]:
     elif not workload.is_verified:
         found.append(f"The last of {checks.acknowledged:,} acknowledged writes were NOT VERIFIED.")
     elif checks.expired:
-        found.append(f"{checks.expired:,} of {checks.acknowledged:,} acknowledged writes expired before their check.")
+        found.append(f"{checks.expired:,} of {checks.acknowledged:,} acknowledged writes expired or were evicted.")
     elif checks.acknowledged:
         found.append(f"{checks.acknowledged:,} acknowledged writes, none lost. {workload.VERIFIED}")
     if left := workload.leftover():

@@ -53,7 +53,7 @@ class Sender:
         Raises:
             RequestFailed: the cluster is unavailable or overloaded, or it did not respond.
             MufakatError: the cluster rejected the request, and would do so again.
-            CommandFailed: the response lacks a field.
+            CommandFailed: a limit of the group is reached, or the response lacks a field.
         """
         group = operation.partition(".")[0]
         link = await self.link(group)
@@ -64,6 +64,9 @@ class Sender:
         else:
             if answer.status == 200:
                 return _parse(operation, answer.body, kind)
+            if answer.body.get("reason") == "quota":
+                # Further load would take the last room from other programs.
+                raise CommandFailed(f"The benchmark has reached a limit of `{group}`. {answer.body['detail']}")
             failed = self.calls.classify(group, link, answer)
         short = _SHORT_MESSAGES.get(failed.error.reason)
         message = failed.error.detail if short is None else f"{link.address} {short}"

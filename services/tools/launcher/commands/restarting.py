@@ -10,11 +10,12 @@ from collections.abc import Sequence
 
 from ..backends.backend import Backend
 from ..errors import ClusterError
+from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
 from ..inspection.quorum import outages
 from ..inspection.waiting import ELECTION_SECONDS_MAX, poll, wait_live, wait_ready
 from ..printing import echo
-from ..probe import SLOW_PROBE_TIMEOUT_SECONDS
+from ..probe import SLOW_PROBE_TIMEOUT_SECONDS, is_ready
 from ..topology import Node
 from .up_and_down import LauncherContext
 
@@ -80,26 +81,36 @@ def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[
         members = [member for member in view.nodes if member.node in left]
         if absent := [member for member in members if member.absence]:
             return absent
+        unready = _unready_without_report(backend, view)
         # A leader goes last, so that its group needs only one election.
-        member = min(members, key=lambda each: (not each.reasons(), len(_led_groups(each))))
+        member = min(members, key=lambda it: (it.node.id not in unready, not it.reasons(), len(_led_groups(it))))
         if is_forced:
             return [member]
         node_id = member.node.id
-        lost = [group for group in member.memberships if _needs(view, group, node_id)]
-        problems = outages(view, [node_id])
-        if not lost and not problems:
-            return [member]
-        if lost:
+        if lost := _lost_groups(view, member, [node_id]):
             named = ", ".join(f"`{group}`" for group in lost)
             problems = [f"{named} would have no majority without it.", *view.absences(*lost)]
             break
+        problems = outages(view, [node_id])
+        if not problems and _lost_groups(view, member, [node_id, *unready]):
+            problems = [f"Its majority needs {', '.join(unready)}, which cannot be confirmed as ready."]
+        if not problems:
+            return [member]
     raise ClusterError(f"{node_id} was not restarted: {' '.join(problems)} `--force` restarts it anyway.")
 
 
-def _needs(view: ClusterView, group: str, node_id: str) -> bool:
-    """Returns True if the group has a majority only with this node. Unlike `outages`, this also works if the nodes do
-    not report their state, for example because the stored admin token is newer than theirs."""
-    return view.has_majority(group) and not view.has_majority(group, without=[node_id])
+def _unready_without_report(backend: Backend, view: ClusterView) -> list[str]:
+    """Returns the nodes that report no status and fail the public readiness check. All nodes report no status if the
+    stored admin token is newer than theirs."""
+    silent = [each.node for each in view.nodes if not each.report and not each.absence]
+    calls = Calls(backend)
+    return [node.id for node in silent if not is_ready(*calls.address(node))]
+
+
+def _lost_groups(view: ClusterView, member: ClusterMember, without: Sequence[str]) -> list[str]:
+    """Returns the member's groups that have a majority only with the nodes in `without`."""
+    groups = member.memberships
+    return [group for group in groups if view.has_majority(group) and not view.has_majority(group, without=without)]
 
 
 def _without_majority(view: ClusterView, members: Sequence[ClusterMember]) -> list[str]:

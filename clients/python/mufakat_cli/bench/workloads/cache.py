@@ -14,6 +14,7 @@ from msgspec import Struct
 from mufakat import VersionMismatch
 from mufakat._connection.calls import now_s
 
+from ...errors import CommandFailed
 from ..generator import OperationFailed
 from ..room import RUN_SHARE_MAX, START_SHARE_MAX, Room
 from ..sender import Sender
@@ -64,6 +65,8 @@ class CacheWorkload(Workload):
         self._numbers = count()
         self._room = Room(senders[0], plan.connection)
         self._room_checked_s = -inf
+        #: Set if a key has vanished from a cache that is too full. The key must not be created again.
+        self._no_room: CommandFailed | None = None
 
     async def check_room(self, *, is_running: bool) -> None:
         began_s = now_s()
@@ -76,6 +79,8 @@ class CacheWorkload(Workload):
 
     async def operate(self, client: int) -> None:
         key = self._keys[client]
+        if self._no_room is not None:
+            raise self._no_room
         if not key.version and now_s() - self._room_checked_s > ROOM_AGE_SECONDS_MAX:
             await self.check_room(is_running=True)
         await self._put(key)
@@ -103,7 +108,7 @@ class CacheWorkload(Workload):
             with key.write.during_write():
                 response = await key.sender.ask("cache.put", body, Written)
         except VersionMismatch as mismatch:
-            self._observe(key, mismatch.version)
+            await self._observe(key, mismatch.version)
             raise OperationFailed("cache.put: The key had another version, as after an unknown outcome.") from None
         self.checks.acknowledged += 1
         key.version, key.value, key.sent_s = response.version, value, sent_s
@@ -114,15 +119,25 @@ class CacheWorkload(Workload):
         if version == key.version and key.value not in (None, response.val):
             self.checks.add_loss(f"`{key.name}` did not have the value that was written as version {version}.")
             key.value = None
-        self._observe(key, version)
+        await self._observe(key, version)
 
-    def _observe(self, key: ClientKey, version: int) -> None:
+    async def _observe(self, key: ClientKey, version: int) -> None:
         """Checks the version that the cluster reports, and continues from it."""
         if version == key.version:
             return
-        if not version:
+        if not version and await self._is_full():
+            self.checks.expired += 1
+        elif not version:
             self.checks.add_missing(key.sent_s, f"`{key.name}` was missing after version {key.version}.")
         elif version < key.version:
             self.checks.add_loss(f"`{key.name}` had version {version} after version {key.version}.")
         # After a stale read, the key may still exist. The cleanup must delete it in any case.
         key.version, key.value, key.write.exists = version, None, True
+
+    async def _is_full(self) -> bool:
+        """Returns True if other programs have filled the cache, so that it may have evicted a key."""
+        try:
+            await self.check_room(is_running=True)
+        except CommandFailed as error:
+            self._no_room = error
+        return self._no_room is not None

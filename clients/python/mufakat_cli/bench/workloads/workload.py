@@ -50,7 +50,7 @@ class Checks:
 
     acknowledged: int = 0
     lost: int = 0
-    #: Writes that are gone after their TTL, so that they cannot be verified.
+    #: Writes that are gone after their TTL or an eviction, so that they cannot be verified.
     expired: int = 0
     examples: list[str] = field(default_factory=list)
 
