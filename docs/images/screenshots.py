@@ -39,6 +39,7 @@ class Picture:
     size: tuple[int, int] = WIDE
     dark: bool = False
     before: Callable[[Page, Cluster], None] = lambda page, site: None
+    needs_data: bool = True
 
 
 def _kill_leader(page: Page, site: Cluster) -> None:
@@ -61,8 +62,27 @@ def _use_queue(page: Page, site: Cluster) -> None:
         page.wait_for_timeout(1_000)
 
 
-#: "election" must come last because it kills a node.
+def _overwrite_entry(page: Page, site: Cluster) -> None:
+    def acquire(key: str) -> None:
+        ask(site.port(site.leader("lock")), "/lock/acquire", {"key": key, "client_id": "client1"})
+
+    for key in "ABCDE":
+        acquire(key)
+    page.get_by_role("button", name="Isolate the leader during a write").click()
+    page.get_by_text("must discard its own").wait_for()
+    page.get_by_text("Outcome unknown").wait_for()
+    for key in "FG":
+        acquire(key)
+    page.get_by_role("button", name="Heal").click()
+    page.get_by_text("has overwritten it").wait_for()
+    page.get_by_text("No node is partitioned").wait_for()
+    page.mouse.move(0, 0)
+
+
+#: "log" must come first, because the TTLs of the sample data add entries to the log. "election" must come last
+#: because it kills a node.
 PICTURES = {
+    "log": Picture("log?group=lock", (1280, 680), before=_overwrite_entry, needs_data=False),
     "page": Picture("cluster"),
     "locks": Picture("locks?key=nightly-report"),
     "lock-graph": Picture("locks?show=graph", (1280, 560)),
@@ -76,15 +96,19 @@ PICTURES = {
 
 
 def main(names: list[str]) -> None:
-    with tempfile.TemporaryDirectory() as home, cluster_in(Path(home)) as surroundings:
+    environ = {"MUFAKAT_ALLOW_PARTITIONS": "true"}
+    with tempfile.TemporaryDirectory() as home, cluster_in(Path(home), environ) as surroundings:
         request = UpOptions("separated", "local", free_port_offset("separated"))
         site = Cluster(surroundings, up(surroundings, request), request.port_offset)
-        fill(site)
+        is_filled = False
         with sync_playwright() as playwright:
             browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
             for name, picture in PICTURES.items():
                 if names and name not in names:
                     continue
+                if picture.needs_data and not is_filled:
+                    fill(site)
+                    is_filled = True
                 scheme = "dark" if picture.dark else "light"
                 width, height = picture.size
                 page = browser.new_page(viewport={"width": width, "height": height}, color_scheme=scheme)

@@ -24,7 +24,8 @@ expect.set_options(timeout=WITHIN_SECONDS * 1000)
 @pytest.fixture(scope="package")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Runs nine nodes, three per service, so that the page must reach the other groups through its own node."""
-    with running_cluster(tmp_path_factory.mktemp("site"), topology="separated") as cluster:
+    environ = {"MUFAKAT_ALLOW_PARTITIONS": "true"}
+    with running_cluster(tmp_path_factory.mktemp("site"), environ, topology="separated") as cluster:
         lock, queue, cache = (cluster.port(node) for node in ("node1", "queue1", "cache1"))
         wait_raised(queue)
         ask(lock, "/lock/acquire", {"key": SCRIPT, "client_id": SCRIPT})

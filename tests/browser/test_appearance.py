@@ -10,7 +10,7 @@ from tests.cluster.tools import ask
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 VIEWS = (
-    "cluster", "charts", "try", "queues", "queues?queue=jobs", "cache", "cache?key=user:1",
+    "cluster", "log", "charts", "try", "queues", "queues?queue=jobs", "cache", "cache?key=user:1",
     "locks", "locks?key=nightly", "locks?show=graph", "locks?show=graph&key=nightly",
 )  # fmt: skip
 SLOW_MS = 250.0

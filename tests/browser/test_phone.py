@@ -26,6 +26,7 @@ VIEWS = {
     "cache?tab=largest": NAME,
     f"cache?key={NAME}-stream": "invoice",
     f"cache?key={NAME}-hash": "invoice",
+    "log?group=cache": "commit, applied",
     "admin": "cache3",
     "admin?show=members": "cache3",
     "admin?show=limits": "fill_leases_max",

@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import error_of, press, replace_responses
+from tests.browser.tools import LAPTOP, error_of, press, replace_responses
 from tests.cluster.tools import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -53,6 +53,17 @@ def test_last_column_of_the_other_lists_is_visible_next_to_the_details(page, vie
     page.goto(f"/#/{view}")
 
     assert page.get_by_role("group", name=name).evaluate("list => list.scrollWidth <= list.clientWidth")
+
+
+@pytest.mark.nightly
+def test_log_of_three_nodes_and_the_menu_fit_on_a_laptop(page):
+    page.set_viewport_size(LAPTOP)
+    page.goto("/#/log")
+    expect(page.locator("table.log .position")).to_have_count(3)
+
+    expect(page.get_by_role("button", name="Heal")).to_be_in_viewport(ratio=0.99)
+    for part in (page.get_by_role("group", name="Entries"), page.get_by_role("navigation", name="Views")):
+        assert part.evaluate("part => part.scrollWidth <= part.clientWidth")
 
 
 @pytest.mark.parametrize("width", [1300])

@@ -7,6 +7,7 @@ import { Charts } from "./charts/view.js";
 import { Cluster } from "./cluster/view.js";
 import { GROUPS, Site } from "./connection/site.js";
 import { Locks } from "./locks/view.js";
+import { Log } from "./log/view.js";
 import { Outdated } from "./outdated_notice.js";
 import { Queues } from "./queues/view.js";
 import { Results, SearchField } from "./search.js";
@@ -23,6 +24,7 @@ const VIEWS = {
   locks: ["Locks", Locks, ["lock"]],
   queues: ["Queues", Queues, ["queue"]],
   cache: ["Cache", Cache, ["cache"]],
+  log: ["Log", Log],
   charts: ["Charts", Charts, GROUPS],
   admin: ["Admin", Admin],
   try: ["Try it", TryIt],

@@ -105,7 +105,7 @@ function useChanges(site, prefixes, lines, at, again) {
   const shown = useRef();
   shown.current = { again, keys: new Set(lines?.map(({ key }) => key)), isWhole: lines && lines.length < ROWS_MAX };
   useEffect(() => setChanged(new Map()), [at]);
-  const node = site.of("cache").find(({ stream }) => stream);
+  const [node] = site.connected("cache");
   useEffect(() => {
     let timer;
     let news = new Map();

@@ -9,6 +9,7 @@ import { to } from "../shared/route.js";
 import { Elections, Takeovers, electionsOf } from "./elections.js";
 import { LimitWarnings } from "./limit_usage.js";
 import { Overloads } from "./overload.js";
+import { HealButton, Partitioned, describePartition } from "./partitions.js";
 import { notReady } from "./quorum.js";
 
 export function Cluster({ site, asked }) {
@@ -61,34 +62,45 @@ function Summary({ site, groups }) {
   const gone = nodes.filter((node) => node.isGone);
   const leaderless = groups.filter((group) => !leaderOf(site, group));
   const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
+  const partitioned = nodes.filter(({ partition }) => partition);
+  const isCutOff = (id) => site.nodes.get(id).partition?.active;
   // Without a leader, no node is ready.
-  const unready = [...new Set(groups.flatMap((group) => (leaderless.includes(group) ? [] : unreadyOf(site, group))))];
+  const unready = [...new Set(groups.flatMap((group) => (leaderless.includes(group) ? [] : unreadyOf(site, group))))]
+    .filter((id) => !isCutOff(id));
   const isBad = leaderless.length || site.unreached.length;
-  const isWell = !isBad && !gone.length && !absent.length && !unready.length;
+  const isWell = !isBad && !gone.length && !absent.length && !unready.length && !partitioned.length;
   const said = [
     ...leaderless.map((group) => `${TITLES[group]}: no leader.`),
     ...site.unreached.filter((group) => !groups.includes(group)).map((group) => `${TITLES[group]}: no node responds.`),
     gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
     absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
+    ...partitioned.map(describePartition),
     notReady(unready),
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
   ];
   const urgent = leaderless.flatMap((group) => site.of(group)).find((node) => node.isGone) ?? gone[0];
+  const isExplained = leaderless.every((group) => site.of(group).some(({ id }) => isCutOff(id)));
   return html`<${Banner} kind=${isWell ? "well" : isBad ? "bad" : "warned"} text=${said.filter(Boolean).join(" ")}
-    remedy=${remedyOf(urgent?.id, leaderless.length > 0)} />`;
+    remedy=${remedyOf(urgent?.id, leaderless.length > 0, isExplained)}>
+    <${HealButton} site=${site} nodes=${partitioned} /><//>`;
 }
 
-function Banner({ kind, text, remedy }) {
+function Banner({ kind, text, remedy, children }) {
   return html`<div class="summary ${kind}">
     <p role="status">${text}</p>
     ${remedy ? html`<p class="evidence"><${Said} text=${remedy} /></p>` : null}
+    ${children}
   </div>`;
 }
 
-/** `gone` is the id of an unreachable node, if any. The page cannot know whether it has stopped, or how it is run. */
-function remedyOf(gone, isLeaderless) {
+/**
+ * `gone` is the id of an unreachable node, if any. The page cannot know whether it has stopped, or how it is run.
+ * `isExplained` is true if each group without a leader has a partitioned node.
+ */
+function remedyOf(gone, isLeaderless, isExplained) {
   const majority = isLeaderless ? "A group elects a leader once a majority of its nodes can reach each other. " : "";
-  if (!gone) return majority && `${majority}If this lasts, check the network and the nodes' logs, or run \`mufakat doctor\`.`;
+  if (!gone) return isExplained ? majority
+    : `${majority}If this lasts, check the network and the nodes' logs, or run \`mufakat doctor\`.`;
   return `${majority}Start each stopped node the way you run it, for example with \`make start NODE=${gone}\`, \`mufakat start ${
     gone}\` or \`docker compose start ${gone}\`. If a node is running, check its log and the network.`;
 }
@@ -164,10 +176,11 @@ const FACTS = {
 function Row({ node, group, lacks }) {
   const is = node.status?.groups[group];
   const role = node.isGone ? "gone" : node.status ? (is?.role_name ?? "absent") : "asked";
-  const reason = node.stream ? node.status?.not_ready[group] : null;
+  // A partitioned node is not ready either, but its reason would advise the user to check the network.
+  const reason = node.stream && !(is && node.partition?.active) ? node.status?.not_ready[group] : null;
   return html`<tr class="${role} ${reason ? "explained" : ""}">
     <th scope="row">${node.id}</th>
-    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} /></td>
+    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} /><${Partitioned} node=${node} /></td>
     <td class="strip"><${Strip} spans=${node.roles[group] ?? []} id=${node.id} /></td>
     ${Object.entries(FACTS).map(([name, tell]) => html`
       <td class="number ${node.isGone && tell !== behind ? "old" : ""}" data-name=${name}>${tell(node, is, lacks)}</td>`)}
@@ -175,7 +188,7 @@ function Row({ node, group, lacks }) {
   ${reason ? html`<tr><td class="reason wide" colspan=${3 + Object.keys(FACTS).length}>${node.id}: <${Said} text=${sentence(reason)} /></td></tr>` : null}`;
 }
 
-const ROLE_WORDS = {
+export const ROLE_WORDS = {
   leader: "leader", follower: "follower", candidate: "candidate", absent: "data unusable", gone: "unreachable",
   asked: "connecting", unknown: "not observed",
 };

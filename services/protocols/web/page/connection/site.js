@@ -53,6 +53,11 @@ class Node {
     return !this.isGone && !(this.stream && this.status);
   }
 
+  /** The requested partition as `{active, seconds_left}`. Null if there is none, or if the node is unreachable. */
+  get partition() {
+    return (this.stream && this.status?.partition) ?? null;
+  }
+
   /** False if the node has reported that it cannot serve the group, for example because it was removed. */
   isReady(group) {
     return !this.status?.not_ready[group];
@@ -154,6 +159,13 @@ export class Site {
     return found.sort((a, b) => (a.id < b.id ? -1 : 1));
   }
 
+  /** Returns the connected nodes of a group, ready members first. A partitioned node stays ready for a moment. */
+  connected(group) {
+    const rank = (node) => node.isReady(group) + 2 * this.#isMember(node, group)
+      - 4 * Boolean(node.partition?.active);
+    return this.of(group).filter(({ stream }) => stream).sort((a, b) => rank(b) - rank(a));
+  }
+
   /** Returns the nodes that have reported the state of a group, the one with the latest log first. */
   reporting(group) {
     const later = (a, b) => b.term - a.term || b.last_index - a.last_index;
@@ -204,13 +216,11 @@ export class Site {
     return able.find(({ id }) => id === this.greeting.node) ?? able[node.failures % able.length];
   }
 
-  /** Returns the connected nodes, ready members first. Waits for the first connection if the page has just loaded. */
+  /** Returns the nodes to try, the best first. Waits for the first connection if the page has just loaded. */
   async #able(group, node) {
     for (let left = FIRST_MS_MAX; left > 0; left -= FIRST_MS_MAX / 50) {
-      const able = node ? [this.nodes.get(node)] : this.of(group);
-      const found = able.filter((each) => each?.stream);
-      const rank = (each) => each.isReady(group) + 2 * this.#isMember(each, group);
-      if (found.length) return found.sort((a, b) => rank(b) - rank(a));
+      const found = node ? [this.nodes.get(node)].filter((each) => each?.stream) : this.connected(group);
+      if (found.length) return found;
       await pause(FIRST_MS_MAX / 50);
     }
     return [];

@@ -103,6 +103,7 @@ function Operation({ site, operation }) {
   const isFit = !isFile && site.may(right) && !Object.keys(wrong).length;
   /** Confirm admin writes, because the example values could name a queue that is in use. */
   const asksFirst = right === "admin" && method === "POST";
+  const node = operation.group ? undefined : site.greeting.node;
   const submit = (event) => {
     event.preventDefault();
     if (isFit && !asksFirst) send();
@@ -111,7 +112,6 @@ function Operation({ site, operation }) {
     const began = performance.now();
     const done = (status, told) => setAnswer({ status, told, ms: performance.now() - began });
     setAnswer({ status: null });
-    const node = operation.group ? undefined : site.greeting.node;
     try {
       done(200, await site.ask(name, body, { wait: Number(body.wait) || 0, node }));
     } catch (error) {
@@ -130,7 +130,8 @@ function Operation({ site, operation }) {
         : asksFirst ? null : html`<button class="strong" disabled=${!isFit}>Send</button>`}
     </form>
     ${asksFirst && site.may(right) && !isFile ? html`<${AskFirst} name="Send" yes="Send ${name}" isDangerous disabled=${!isFit} onYes=${send}>
-      <p>This can affect other users: <${Said} text=${sentence} /></p><${Json} of=${body} /><//>` : null}
+      <p>This can affect other users: <${Said} text=${sentence} /></p>
+      ${node ? html`<p>The request goes to <strong>${node}</strong>.</p>` : null}<${Json} of=${body} /><//>` : null}
     ${answer ? html`<div role="status">
       <h3>${answer.status === null ? "Waiting for the answer…" : html`${answer.status} <span class="quiet">after ${count(Math.round(answer.ms))} ms</span>`}</h3>
       ${answer.told ? html`<${Json} of=${answer.told} />` : null}</div>` : null}

@@ -1,0 +1,84 @@
+// The buttons of the log view, with the outcome of the last action and the reasons why a button is unavailable.
+
+import { html, useRef, useState } from "../../vendor/htm-preact/standalone.module.js";
+import { heal } from "../cluster/partitions.js";
+import { takesNoPart } from "../cluster/view.js";
+import { Done, Problem, Said } from "../shared/components.js";
+import { isolate, isolateDuringWrite, sendWrite, transferLeadership } from "./actions.js";
+
+/** `leader` is the id of the group's leader, or null. */
+export function Controls({ site, group, leader }) {
+  const [chosen, setChosen] = useState("");
+  const [outcome, setOutcome] = useState({});
+  const latest = useRef();
+  const nodes = site.of(group);
+  const node = nodes.find(({ id }) => id === chosen);
+  const leading = site.nodes.get(leader);
+  const actions = actionsOf(site, group, node ?? leading, leading);
+  const start = async ({ name, run }) => {
+    const running = { running: name };
+    latest.current = running;
+    setOutcome(running);
+    const result = await run().catch((problem) => ({ problem }));
+    // A write can take seconds. Its outcome must not replace that of a later action.
+    if (latest.current === running) setOutcome(result);
+  };
+  const button = (action) => html`<button disabled=${Boolean(action.obstacle) || outcome.running === action.name}
+    title=${action.obstacle?.replaceAll("`", "")} onClick=${() => start(action)}>${action.name}</button>`;
+  const unavailable = Object.groupBy(
+    Object.values(actions).filter(({ obstacle }) => obstacle), ({ obstacle }) => obstacle);
+  return html`<section class="card controls" aria-label="Experiments">
+    <label class="search"><span>Node</span>
+      <select value=${node?.id ?? ""} onChange=${(event) => setChosen(event.target.value)}>
+        <option value="">the leader${leader ? ` (${leader})` : ""}</option>
+        ${nodes.map(({ id }) => html`<option key=${id} value=${id}>${id}</option>`)}
+      </select></label>
+    <div class="actions">${[actions.write, actions.isolate, actions.transfer].map(button)}</div>
+    <p class="note">See an entry overwritten, in two steps:</p>
+    <div class="actions">${[actions.lose, actions.heal].map(button)}</div>
+    <ul class="obstacles" aria-label="Unavailable buttons">
+      ${Object.entries(unavailable).map(([obstacle, those]) => html`
+        <li key=${obstacle}>
+          <i>${those.map(({ name }) => name).join(", ")}:</i> <${Said} text=${obstacle} /></li>`)}</ul>
+    ${outcome.running ? html`<p class="quiet" role="status">Waiting for the answer…</p>`
+      : outcome.isUnknown ? html`<p class="caution" role="status"><${Said} text=${outcome.text} /></p>`
+      : html`<${Done} text=${outcome.text} />`}
+    <${Problem} error=${outcome.problem} />
+  </section>`;
+}
+
+/** Returns the actions. An action's `obstacle` says why it is unavailable. Both nodes may be undefined. */
+function actionsOf(site, group, node, leader) {
+  const partitioned = site.of(group).filter(({ partition }) => partition);
+  const action = (name, run, ...obstacles) => (
+    { name, run, obstacle: [site.isFrozen && "The page is frozen.", ...obstacles].find(Boolean) });
+  const noAdmin = !site.may("cluster")
+    && `Your token needs the role admin${site.prefixes ? " and no prefixes" : ""}.`;
+  const noPeer = site.of(group).length < 2 && "The group has only one node.";
+  return {
+    write: action("Send a write", () => sendWrite(site, group, node),
+      !site.may("client") && "Your token needs the role client.", whyUnusable(node, group)),
+    isolate: action("Isolate", () => isolate(site, node),
+      noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node)),
+    transfer: action(node === leader ? "Transfer leadership" : "Make it the leader",
+      () => transferLeadership(site, group, leader, node),
+      noAdmin, noPeer, whyUnusable(leader, group), whyUnusable(node, group),
+      node?.partition?.active && `${node.id} is partitioned.`),
+    lose: action("Isolate the leader during a write", () => isolateDuringWrite(site, group, leader),
+      noAdmin, noPeer, whyUnusable(leader, group) ?? whyNoPartition(leader)),
+    heal: action("Heal", async () => ({ text: await heal(site, partitioned) }),
+      noAdmin, !partitioned.length && "No node is partitioned."),
+  };
+}
+
+function whyUnusable(node, group) {
+  if (!node) return "The group has no leader.";
+  if (!node.stream || !node.status) return `The page is not connected to ${node.id}.`;
+  return takesNoPart(node, group) ? `${node.id} cannot use its data.` : null;
+}
+
+function whyNoPartition({ id, status, partition }) {
+  if (status.partitions_allowed === undefined) return `${id} needs a newer release.`;
+  if (!status.partitions_allowed) return `${id} needs \`MUFAKAT_ALLOW_PARTITIONS=true\`.`;
+  return partition?.active ? `${id} is partitioned.` : null;
+}
