@@ -75,7 +75,7 @@ def _overwrite_entry(page: Page, site: Cluster) -> None:
         acquire(key)
     page.get_by_role("button", name="Heal").click()
     page.get_by_text("has overwritten it").wait_for()
-    page.get_by_text("No node is partitioned").wait_for()
+    page.get_by_text("No reachable node is partitioned").wait_for()
     page.mouse.move(0, 0)
 
 

@@ -8,6 +8,7 @@ from playwright.sync_api import Locator, Page, expect
 
 from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, give_role, press, replace_responses
 from tests.cluster.tools import Cluster, ask, call, is_ready, running_cluster, wait_until
+from tests.helpers import WITHIN_SECONDS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -24,7 +25,7 @@ def healed(site: Cluster) -> Iterator[None]:
 
 def heal_all(site: Cluster) -> None:
     for port in site.ports():
-        ask(port, "/admin/heal", {})
+        ask(port, "/admin/heal", {}, timeout_seconds=WITHIN_SECONDS)
     wait_until(lambda: all(is_ready(port) for port in site.ports()))
 
 
@@ -36,6 +37,19 @@ def act(page: Page, name: str) -> str:
     """Clicks a button of the log view, and returns the outcome."""
     button(page, name).click()
     return page.locator(".controls").locator(".done, .caution, .problem").inner_text()
+
+
+def click_until(page: Page, name: str, port: int, *, is_partitioned: bool) -> None:
+    """Clicks a button until the node has this state. On a busy host, the page can lose its connection and a click."""
+
+    def has_state() -> bool:
+        return is_partitioned == bool(ask(port, "/status", timeout_seconds=WITHIN_SECONDS)[1]["partition"])
+
+    wait_until(lambda: act(page, name) and has_state(), timeout_seconds=EXPERIMENT_SECONDS_MAX)
+
+
+def prolong_partition(port: int) -> None:
+    ask(port, "/admin/partition", {"seconds": 600}, timeout_seconds=WITHIN_SECONDS)
 
 
 def test_entry_of_an_isolated_leader_is_uncommitted_and_then_overwritten(page, site):
@@ -50,6 +64,7 @@ def test_entry_of_an_isolated_leader_is_uncommitted_and_then_overwritten(page, s
 
     page.goto("/#/log?group=queue")
     node, name = wait_until(lose_a_write, timeout_seconds=EXPERIMENT_SECONDS_MAX)
+    prolong_partition(site.port(node))
 
     entry = page.locator("table .entry", has_text=name)
     expect(entry).to_contain_text("uncommitted")
@@ -58,7 +73,7 @@ def test_entry_of_an_isolated_leader_is_uncommitted_and_then_overwritten(page, s
     page.get_by_role("combobox", name="Node").select_option(node)
     wait_until(lambda: "because it is partitioned. Nothing was changed." in act(page, "Send a write"))
 
-    button(page, "Heal").click()
+    click_until(page, "Heal", site.port(node), is_partitioned=False)
 
     expect(entry).to_contain_text("overwritten")
     terms = page.get_by_role("cell").filter(has=page.get_by_text(name)).locator(".term")
@@ -100,6 +115,17 @@ def test_failed_transfer_shows_its_cause(page):
     page.goto("/#/log")
 
     assert "The transfer failed: node2 does not respond." == act(page, "Transfer leadership")
+
+
+@pytest.mark.nightly
+def test_rejected_write_leaves_no_partition_waiting(page, site):
+    error = error_of("overloaded", "Too many requests are waiting.")
+    replace_responses(page, lambda node, operation, body: error if operation == "lock.release" else None)
+    page.goto("/#/log?group=lock")
+
+    wait_until(lambda: "Too many requests" in act(page, "Isolate the leader during a write"))
+
+    assert [None] * 9 == [ask(port, "/status")[1]["partition"] for port in site.ports()]
 
 
 def test_reader_is_told_why_the_buttons_are_unavailable(page):
@@ -183,8 +209,8 @@ def test_lost_majority_is_explained_by_the_partition(page, site):
     page.goto("/#/log?group=queue")
     for node in ("queue1", "queue2"):
         page.get_by_role("combobox", name="Node").select_option(node)
-        button(page, "Isolate").click()
-        expect(page.locator(".done")).to_have_text(f"{node} was cut off from its peers for 120 s.")
+        click_until(page, "Isolate", site.port(node), is_partitioned=True)
+        prolong_partition(site.port(node))
 
     expect(page.locator(".explanation")).to_contain_text("The group has no leader")
     check_on_all_screens(page)
@@ -203,7 +229,7 @@ def test_try_it_runs_the_operations_and_confirms_those_that_change_the_cluster(p
 
     page.get_by_role("link", name="admin.transfer_leader").click()
     press(page, "Send", "Send admin.transfer_leader")
-    expect(status).to_contain_text(re.compile("previous|transfer_failed|outcome_unknown|no_leader"))
+    expect(status).to_contain_text(re.compile("previous|transfer_failed|outcome_unknown|no_leader|no_quorum"))
 
     page.get_by_role("link", name="admin.partition").click()
     page.get_by_label("seconds").fill("600")

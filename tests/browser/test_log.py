@@ -66,8 +66,8 @@ def test_node_that_is_far_behind_is_compared_with_the_others_at_its_own_last_ent
     behind = PreparedLog(41, 40, {1: 1})
     show_logs(page, {"node1": behind, "node2": PreparedLog(**ahead), "node3": PreparedLog(**ahead, first_index=900)})
 
-    wait_for_row(page, "41", "T1 put uncommitted", "T2 put", "in the snapshot")
-    wait_for_row(page, "40", "T1 put commit, applied", "T1 put", "in the snapshot")
+    wait_for_row(page, "41", "T1 put uncommitted", "T2 put", "compacted")
+    wait_for_row(page, "40", "T1 put commit, applied", "T1 put", "compacted")
     wait_for_row(page, "", "4,953 entries not shown")
     wait_for_row(page, "5,000", "no entry", "T2 put commit, applied", "T2 put commit, applied")
 

@@ -49,8 +49,20 @@ export async function isolate(site, node) {
 
 /** An isolated leader steps down within a second. So the partition begins only when the leader sends the entry. */
 export async function isolateDuringWrite(site, group, leader) {
-  await site.ask("admin.partition", { seconds: PARTITION_SECONDS, at_next_write: true }, { node: leader.id });
-  return sendWrite(site, group, leader);
+  const ask = (operation, body) => site.ask(operation, body, { node: leader.id });
+  // The page's status can be a second old.
+  if ((await ask("node.log", { group, limit: 1 })).role_name !== "leader") {
+    throw new Error(`${leader.id} is no longer the leader. Try again.`);
+  }
+  let outcome;
+  try {
+    await ask("admin.partition", { seconds: PARTITION_SECONDS, at_next_write: true });
+    outcome = await sendWrite(site, group, leader);
+    return outcome;
+  } finally {
+    // Otherwise the partition would begin with a later write. If this fails too, the table shows the partition.
+    if (!outcome?.isUnknown) await ask("admin.heal", {}).catch(() => {});
+  }
 }
 
 /** If `node` is the leader, it chooses its successor. */

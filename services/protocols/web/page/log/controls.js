@@ -6,6 +6,8 @@ import { takesNoPart } from "../cluster/view.js";
 import { Done, Problem, Said } from "../shared/components.js";
 import { isolate, isolateDuringWrite, sendWrite, transferLeadership } from "./actions.js";
 
+const LOSE_A_WRITE = "Isolate the leader during a write";
+
 /** `leader` is the id of the group's leader, or null. */
 export function Controls({ site, group, leader }) {
   const [chosen, setChosen] = useState("");
@@ -14,7 +16,7 @@ export function Controls({ site, group, leader }) {
   const nodes = site.of(group);
   const node = nodes.find(({ id }) => id === chosen);
   const leading = site.nodes.get(leader);
-  const actions = actionsOf(site, group, node ?? leading, leading);
+  const actions = actionsOf(site, group, node ?? leading, leading, outcome.running);
   const start = async ({ name, run }) => {
     const running = { running: name };
     latest.current = running;
@@ -48,7 +50,7 @@ export function Controls({ site, group, leader }) {
 }
 
 /** Returns the actions. An action's `obstacle` says why it is unavailable. Both nodes may be undefined. */
-function actionsOf(site, group, node, leader) {
+function actionsOf(site, group, node, leader, running) {
   const partitioned = site.of(group).filter(({ partition }) => partition);
   const action = (name, run, ...obstacles) => (
     { name, run, obstacle: [site.isFrozen && "The page is frozen.", ...obstacles].find(Boolean) });
@@ -64,10 +66,12 @@ function actionsOf(site, group, node, leader) {
       () => transferLeadership(site, group, leader, node),
       noAdmin, noPeer, whyUnusable(leader, group), whyUnusable(node, group),
       node?.partition?.active && `${node.id} is partitioned.`),
-    lose: action("Isolate the leader during a write", () => isolateDuringWrite(site, group, leader),
+    lose: action(LOSE_A_WRITE, () => isolateDuringWrite(site, group, leader),
       noAdmin, noPeer, whyUnusable(leader, group) ?? whyNoPartition(leader)),
     heal: action("Heal", async () => ({ text: await heal(site, partitioned) }),
-      noAdmin, !partitioned.length && "No node is partitioned."),
+      // A node proposes an overwritten write again if its client is still waiting.
+      noAdmin, running === LOSE_A_WRITE && "The write is still waiting.",
+      !partitioned.length && "No reachable node is partitioned."),
   };
 }
 

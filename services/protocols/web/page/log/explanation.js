@@ -1,6 +1,7 @@
 // Says in a few sentences what the logs show at the moment.
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
+import { describePartition } from "../cluster/partitions.js";
 import { count } from "../shared/format.js";
 import { entryAt } from "./rows.js";
 
@@ -21,7 +22,7 @@ export function Explanation({ columns, leader }) {
 }
 
 function partitionOf({ node: { id, partition }, log }, columns) {
-  if (!partition?.active) return "";
+  if (!partition?.active) return partition ? describePartition({ id, partition }) : "";
   if (log.last_index === log.commit_index) return `${id} is partitioned, so it gets no entries from other nodes.`;
   const committed = columns.flatMap((each) => each.log.entries.filter(({ index }) => index <= each.log.commit_index));
   const [other] = committed.filter(({ index, term }) => (entryAt(log, index)?.term ?? term) !== term)

@@ -59,7 +59,7 @@ function Cell({ index, log, isOld }) {
   const marks = [index === log.commit_index && "commit", index === log.applied_index && "applied"].filter(Boolean);
   return html`<td class=${isOld ? "old" : null}>
     ${entry ? html`<${Entry} ...${entry} state=${index <= log.commit_index ? "committed" : "uncommitted"} />`
-      : index < log.first_index ? html`<${Blank}>in the snapshot<//>`
+      : index < log.first_index ? html`<${Blank}>compacted<//>`
       : index <= log.last_index || isOld ? html`<${Blank}>unknown<//>`
       : html`<span class="unseen">no entry</span>`}
     ${overwritten.map((each) => html`<${Entry} ...${each} state="overwritten" />`)}
