@@ -7,6 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from mufakat_server.common.api_error import bad_request
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
@@ -19,17 +20,19 @@ PARTITION_SECONDS_MAX = 3_600
 operations = Operations()
 
 
-class PartitionBody(Struct, forbid_unknown_fields=True):
+class NodeBody(Struct, forbid_unknown_fields=True):
+    node: Annotated[
+        str | None, Meta(description="if given, any other node rejects the request; use it behind a load balancer")
+    ] = None
+
+
+class PartitionBody(NodeBody):
     seconds: Annotated[
         float, Meta(gt=0, le=PARTITION_SECONDS_MAX, description="the time from this request to the end")
     ] = PARTITION_SECONDS_DEFAULT
     at_next_write: Annotated[
         bool, Meta(description="begin only when this node next sends a write to a peer, so that the write is lost")
     ] = False
-
-
-class HealBody(Struct, forbid_unknown_fields=True):
-    """This operation has no fields."""
 
 
 class PartitionState(Struct):
@@ -60,6 +63,7 @@ async def partition(call: Call, body: PartitionBody) -> Partitioned:
     The node drops messages silently. A second request sets a new end. The node needs `MUFAKAT_ALLOW_PARTITIONS`.
     """
     context = call.context
+    _check_node(context, body)
     if not context.settings.allow_partitions:
         raise refused(
             "forbidden",
@@ -72,10 +76,16 @@ async def partition(call: Call, body: PartitionBody) -> Partitioned:
 
 
 @operations.answers("admin.heal", post("/admin/heal"), right="admin")
-async def heal(call: Call, body: HealBody) -> Healed:
+async def heal(call: Call, body: NodeBody) -> Healed:
     """End this node's partition."""
+    _check_node(call.context, body)
     found = call.context.partition
     return Healed(node=call.context.node_id, healed=found is not None and found.heal())
+
+
+def _check_node(context: NodeContext, body: NodeBody) -> None:
+    if body.node not in (None, context.node_id):
+        raise bad_request(f"This is {context.node_id}. Send the request to the node that `node` names.")
 
 
 def partition_of(context: NodeContext) -> PartitionState | None:

@@ -144,6 +144,13 @@ def test_an_invalid_partition_is_rejected(world, body):
     assert ask(world, "n1", "/status")["partition"] is None
 
 
+def test_only_the_named_node_heals(world):
+    ask(world, "n1", "/admin/partition", {"node": "n1"})
+
+    assert ask(world, "n2", "/admin/heal", {"node": "n1"})["code"] == 400
+    assert ask(world, "n1", "/admin/heal", {"node": "n1"})["healed"]
+
+
 def test_a_node_without_the_setting_rejects_a_partition():
     with mufakat_world(groups=("lock",)) as world:
         world.until_all_serve()
