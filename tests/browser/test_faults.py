@@ -119,11 +119,11 @@ def test_failed_transfer_shows_its_cause(page):
 
 @pytest.mark.nightly
 def test_rejected_write_leaves_no_partition_waiting(page, site):
-    error = error_of("overloaded", "Too many requests are waiting.")
+    error = error_of("bad_request", "The name is invalid.")
     replace_responses(page, lambda node, operation, body: error if operation == "lock.release" else None)
     page.goto("/#/log?group=lock")
 
-    wait_until(lambda: "Too many requests" in act(page, "Isolate the leader during a write"))
+    wait_until(lambda: "The name is invalid." in act(page, "Isolate the leader during a write"))
 
     assert [None] * 9 == [ask(port, "/status")[1]["partition"] for port in site.ports()]
 

@@ -19,13 +19,14 @@ from .descriptions import describe_entry
 
 ENTRIES_DEFAULT = 20
 ENTRIES_MAX = 100
+INDEX_MAX = 2**63 - 1
 
 operations = Operations()
 
 
 class LogQuery(OneGroup):
     limit: Annotated[int, Meta(ge=1, le=ENTRIES_MAX, description="the number of entries")] = ENTRIES_DEFAULT
-    to: Annotated[int, Meta(ge=0, description="the highest index to list; 0 is the end of the log")] = 0
+    to: Annotated[int, Meta(ge=0, le=INDEX_MAX, description="the highest index to list; 0 is the end of the log")] = 0
 
 
 class LogEntry(Struct):
