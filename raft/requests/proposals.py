@@ -12,7 +12,8 @@ A follower forwards commands in numbered batches. It accepts a reply only from t
 numbers start at a random value, so that a late reply from before a restart does not match a new batch.
 
 A leader that is transferring its leadership rejects batches. The follower then *pauses*: it sends nothing until the
-next term has begun and all its batches are answered. Then it sends the waiting commands in their original order.
+next term has begun and all its batches are answered, or until a short time has passed. Then it sends the waiting
+commands in their original order.
 
 The leader's application may *hold* single commands back (`Proposals.gate`). Other commands pass them.
 """

@@ -118,6 +118,9 @@ class Backend(ABC):
     def kill(self, node: Node) -> None:
         """Kills a node with SIGKILL."""
 
+    def check_restart(self) -> None:  # noqa: B027  # only containers have something to check
+        """Raises ClusterError if it is already known that stopped nodes could not start again."""
+
     @abstractmethod
     def restart(self, *nodes: Node) -> set[str]:
         """Stops the nodes that run, and starts all of them with the stored settings. Does not wait until they are

@@ -280,8 +280,7 @@ class DockerBackend(Backend):
         found = [containers[each.id] for each in (node, *self.topology.nodes) if each.id in containers]
         return self._environ.get(IMAGE_VARIABLE) or (found[0]["Config"]["Image"] if found else IMAGE_DEFAULT)
 
-    def restart(self, *nodes: Node) -> set[str]:
-        # Check the address, the image and the certificate folder before a node is stopped.
+    def check_restart(self) -> None:
         if (published := self._published()) not in ("", self.publish):
             raise Conflict(
                 f"MUFAKAT_PUBLISH is {self.publish} in this shell's environment, but the cluster runs on "
@@ -290,6 +289,8 @@ class DockerBackend(Backend):
         if prebuilt := self._environ.get(IMAGE_VARIABLE):
             ensure_image(prebuilt)
         _mounted(self.cluster.settings)
+
+    def restart(self, *nodes: Node) -> set[str]:
         processes = self.processes()
         running = [node for node in nodes if processes[node.id].is_running]
         killed = self.stop(*running) if running else set()

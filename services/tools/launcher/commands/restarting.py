@@ -55,6 +55,7 @@ def _restart_next(context: LauncherContext, left: Sequence[Node], done_count: in
     # The lock covers the check and the restart, so that no other command stops a node in between.
     with home.exclusive():
         backend = context.backend(context.settled(home.require_cluster()))
+        backend.check_restart()
         members = _choose(backend, [backend.topology.node(node.id) for node in left], is_forced=is_forced)
         nodes = [member.node for member in members]
         roles = ", ".join(f"{member.node.id} ({_role(member)})" for member in members)
@@ -93,7 +94,8 @@ def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[
             break
         problems = outages(view, [node_id])
         if not problems and _lost_groups(view, member, [node_id, *unready]):
-            problems = [f"Its majority needs {', '.join(unready)}, which cannot be confirmed as ready."]
+            others = ", ".join(each for each in unready if each != node_id)
+            problems = [f"The majority would depend on {others}, which cannot be confirmed as ready."]
         if not problems:
             return [member]
     raise ClusterError(f"{node_id} was not restarted: {' '.join(problems)} `--force` restarts it anyway.")
