@@ -53,8 +53,8 @@ PLAIN = QueueSettings(
 MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "store"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
-    moved=("bytes", "calendar", "dead_bytes", "messages", "next_id", "next_receipt", "time_ms"),
-    replaced=("changed_queues", "expiry_budget", "forget_at_ms", "queue_calendar", "queues"),
+    moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
+    replaced=("changed_queues", "expiry_budget", "forget_at_ms", "queue_calendar", "queues", "version"),
     unused=(
         "by_source", "changed_groups", "consumers", "dates", "dedup_bytes", "garbage", "has_more_idle", "label_bytes",
         "moves", "queues_due", "schedules", "sweeps",

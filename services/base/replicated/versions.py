@@ -55,7 +55,10 @@ from .command import Command, CommandResult
 #:    12   cache: `RenewLeases`, `Incr.initial_ttl_ms`
 #:         lock: `keep_ms` of `CancelWaits` and `DropWaiters`; `Acquire.value`
 #:    13   cache: `Put.keep_copy`
-KNOWN = 13
+#:    14   queue: `PAYLOAD_FILES_SINCE`
+KNOWN = 14
+#: From this version on, a snapshot refers to large payloads instead of containing them (`raft.payloads`).
+PAYLOAD_FILES_SINCE = 14
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8

@@ -27,6 +27,7 @@ def drop(store: QueueStore, message_id: int, leftover: Message) -> None:
         store.consumers.remove_message(leftover.consumer)
     store.messages.remove(message_id)
     store.bytes -= leftover.counted_bytes
+    store.large_bytes -= leftover.large_bytes
     _count(store, leftover.queue, -1)
 
 
@@ -39,6 +40,7 @@ def restore(store: QueueStore, message_id: int, leftover: Message) -> None:
         store.consumers.add_message(leftover.consumer)
     store.messages.put(message_id, leftover)
     store.bytes += leftover.counted_bytes
+    store.large_bytes += leftover.large_bytes
     _count(store, leftover.queue, 1)
 
 

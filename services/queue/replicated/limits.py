@@ -20,6 +20,10 @@ DETAILS_OVERHEAD_BYTES = 100
 #: Bytes added to the length of each label (a user-defined name and value on a queue). Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 
+#: A payload of at least this size is *large*. From `PAYLOAD_FILES_SINCE` on, a node keeps such payloads on disk.
+#: Snapshots and limits depend on this number, so it must never change.
+LARGE_PAYLOAD_BYTES = 512
+
 #: From this log version on, the ids in a deduplication window are stored as hashes.
 HASHED_IDS_SINCE = 9
 

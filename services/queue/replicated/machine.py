@@ -163,6 +163,7 @@ class QueueMachine:
         """
         store = self.store
         now_ms = store.time_ms = context.time_ms
+        store.version = context.version
         left = due_max = DUE_PER_ENTRY_MAX
         if context.version >= BOUNDED_SINCE:
             left = due_max = min(due_max, DUE_ALONE_MAX if command is None else DUE_BEFORE_COMMAND_MAX)

@@ -23,6 +23,7 @@ from .limits import (
     DEDUP_ID_OVERHEAD_BYTES,
     DETAILS_OVERHEAD_BYTES,
     GROUP_OVERHEAD_BYTES,
+    LARGE_PAYLOAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
 )
 
@@ -204,6 +205,12 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         """The size that counts towards the byte limits of the queue and of the Raft group."""
         size = MESSAGE_OVERHEAD_BYTES + len(self.payload)
         return size if self.details is None else size + self.details.counted_bytes
+
+    @property
+    def large_bytes(self) -> int:
+        """The size of the payload if it is large, and otherwise 0."""
+        size = len(self.payload)
+        return size if size >= LARGE_PAYLOAD_BYTES else 0
 
     @property
     def content_bytes(self) -> int:

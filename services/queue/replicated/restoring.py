@@ -16,7 +16,7 @@ import msgspec
 from ..sweeps.scope import NO_SCOPE
 from . import leftovers
 from .fifo import Fifo
-from .limits import MESSAGE_OVERHEAD_BYTES
+from .limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from .messages import NOT_ARRIVED, READY, Details, Failure, Message
 from .state import Queue
 from .store import QueueStore
@@ -62,7 +62,7 @@ class Restorer:
         others = []
         groups = self._groups.setdefault(queue.name, {})
         held_up: list[int] = []
-        put, name, size, ready = self._store.messages.put, queue.name, 0, 0
+        put, name, size, large, ready = self._store.messages.put, queue.name, 0, 0, 0
         for row in rows:
             group = ""
             if len(row) > DETAILS:
@@ -81,13 +81,17 @@ class Restorer:
                 details = known[0]
                 known[1].append(message_id)
                 held_up.append(message_id)
-            size += MESSAGE_OVERHEAD_BYTES + len(payload)
+            length = len(payload)
+            size += MESSAGE_OVERHEAD_BYTES + length
+            if length >= LARGE_PAYLOAD_BYTES:
+                large += length
             ready += 1
             put(message_id, Message(
                 name, payload, row[PRIORITY], row[ENQUEUED_MS], 0, READY, 0, 0, row[DELIVERIES], None, details
             ))  # fmt: skip
         queue.ready += ready
         self._count(queue, size)
+        self._store.large_bytes += large
         if held_up:
             queue.hold_up(held_up)
         if len(groups) > GROUPS_MAX:
@@ -101,6 +105,7 @@ class Restorer:
             message = msgspec.structs.replace(message, expires_ms=0)
         self._store.restore(queue, row[0], message)
         self._count(queue, message.counted_bytes)
+        self._store.large_bytes += message.large_bytes
 
     def _message_of(self, name: str, row: list[Any]) -> Message:
         fields = row[PAYLOAD:]

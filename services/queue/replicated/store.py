@@ -26,7 +26,7 @@ from ..sweeps.state import Sweeps
 from .commands import NewFields
 from .deadlines import DeadlineCalendar
 from .events import ReadyEvent
-from .limits import DUE_PER_ENTRY_MAX, HASHED_IDS_SINCE, MESSAGE_OVERHEAD_BYTES
+from .limits import DUE_PER_ENTRY_MAX, HASHED_IDS_SINCE, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
     DATED_MS,
@@ -60,6 +60,10 @@ class QueueStore:
         self.sweeps = Sweeps()
         #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
+        #: The part of `bytes` that large payloads take, whether this node has them in memory or on disk.
+        self.large_bytes = 0
+        #: The log version of the last entry. Only `apply` may read it, because snapshots do not contain it.
+        self.version = 0
         #: The id of the next message. It never decreases.
         self.next_id = 1
         #: The receipt of the next delivery. It never decreases.
@@ -103,7 +107,10 @@ class QueueStore:
             message = _without_running_ttl(context, queue, message)
         self.messages.put(message_id, message)
         queue.enter(message_id, message)
-        size = MESSAGE_OVERHEAD_BYTES + len(message.payload)
+        size = len(message.payload)
+        if size >= LARGE_PAYLOAD_BYTES:
+            self.large_bytes += size
+        size += MESSAGE_OVERHEAD_BYTES
         if message.details is not None:
             size += message.details.counted_bytes
         queue.bytes += size
@@ -164,7 +171,9 @@ class QueueStore:
         self.next_id = ids.stop
         self.messages.put_run(ids, messages)
         ready = queue.enter_new(ids, messages)
-        size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum([len(message.payload) for message in messages]) + details_bytes
+        lengths = [len(message.payload) for message in messages]
+        size = len(ids) * MESSAGE_OVERHEAD_BYTES + sum(lengths) + details_bytes
+        self.large_bytes += sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
         if details:
             for message in messages:
                 if message.state == READY and message.group:
@@ -243,7 +252,10 @@ class QueueStore:
         self.messages.remove(message_id)
         if message.consumer is not None:
             self.consumers.remove_message(message.consumer)
-        size = MESSAGE_OVERHEAD_BYTES + len(message.payload)
+        size = len(message.payload)
+        if size >= LARGE_PAYLOAD_BYTES:
+            self.large_bytes -= size
+        size += MESSAGE_OVERHEAD_BYTES
         if message.details is not None:
             size += message.details.counted_bytes
             self._drop_details(queue, message_id, message)

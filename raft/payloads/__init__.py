@@ -1,0 +1,1 @@
+"""Keeps the large payloads of a state machine on disk. DESIGN.md explains the design."""
