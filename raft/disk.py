@@ -4,7 +4,8 @@
 - Writes that arrive while the disk is busy form the next batch (group commit). There is no timer.
 - This *log thread* does not write snapshot files; a separate *snapshot thread* does. When a snapshot is saved, the
   log thread completes its earlier writes and then records that the log now starts at the snapshot.
-- A failed write or sync is fatal: `on_fatal` is called once, and neither thread writes anything afterwards.
+- A third thread reads payloads, so that a client waits neither for the log nor for a snapshot.
+- A failed write or sync is fatal: `on_fatal` is called once, and no thread writes anything afterwards.
 - A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space.
 """
 
@@ -13,6 +14,7 @@ import contextlib
 import queue
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -24,6 +26,7 @@ from mufakat_server.common.threads import SYSTEM_THREADS, Queue, Threads
 from .core.ready import Persist
 from .core.types import Index, SnapshotMeta
 from .storage import DiskFull, Storage
+from .storage.payload_refs import Manifest
 
 Result = TypeVar("Result")
 
@@ -100,9 +103,11 @@ class DiskQueue:
         #: Putting None into a queue stops its thread.
         self._log_queue: Queue[_Write | _Task | None] = threads.queue()
         self._snapshot_queue: Queue[_Task | None] = threads.queue()
+        #: Created with its thread at the first read, because most groups have no payloads.
+        self._read_queue: Queue[_Task | None] | None = None
         #: One future for each thread, done when the thread has exited.
         self._ends: list[asyncio.Future[None]] = []
-        #: Set after a fatal error. Neither thread may write afterwards.
+        #: Set after a fatal error. No thread may write afterwards.
         self._failed = threads.event()
         #: Set by `close`. Aborts a snapshot that is being saved, and a write that waits for disk space.
         self._closing = threads.event()
@@ -126,7 +131,7 @@ class DiskQueue:
         self._loop = asyncio.get_running_loop()
         self._ends = [
             self._start_thread("disk", self._run_log),
-            self._start_thread("snapshots", self._run_snapshots),
+            self._start_thread("snapshots", partial(self._run_tasks, self._snapshot_queue)),
         ]
 
     def submit(self, persist: Persist, on_durable: Callable[[], None]) -> None:
@@ -145,8 +150,9 @@ class DiskQueue:
         self._log_queue.put(_Write(persist, on_durable))
 
     async def save_snapshot(
-        self, meta: SnapshotMeta, chunks: Iterable[bytes], *, compact_index: Index | None = None
-    ) -> None:
+        self, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = (), *,
+        compact_index: Index | None = None,
+    ) -> None:  # fmt: skip
         """Saves a local snapshot. Then, after all earlier log writes, records that the log starts at the snapshot.
 
         Deletes the log files whose entries are all at or below `compact_index` (default: the snapshot's index). Pass
@@ -157,7 +163,7 @@ class DiskQueue:
             DiskClosed: the queue was closed first.
             OSError: the fatal error that was passed to `on_fatal`.
         """
-        await self.run_aside(lambda: self._storage.save_snapshot(meta, self._until_closing(chunks)))
+        await self.run_aside(lambda: self._storage.save_snapshot(meta, self._until_closing(chunks), manifest))
         limit = meta.index if compact_index is None else compact_index
         await self._enqueue(self._log_queue, lambda: self._mark(meta, limit))
 
@@ -165,6 +171,14 @@ class DiskQueue:
         """Runs a snapshot operation of `Storage`, such as receiving or reading, on the snapshot thread. An
         `OSError` or `AssertionError` is fatal to the queue. Other errors only fail the returned future."""
         return self._enqueue(self._snapshot_queue, call)
+
+    def run_read(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+        """Runs a read of payloads on the reading thread, after all earlier reads. Handles errors like `run_aside`."""
+        if self._read_queue is None:
+            self._read_queue = self.threads.queue()
+            if not self._closing.is_set():
+                self._ends.append(self._start_thread("payloads", partial(self._run_tasks, self._read_queue)))
+        return self._enqueue(self._read_queue, call)
 
     async def close(self) -> None:
         """Finishes the submitted writes, aborts a snapshot in progress, seals the log and unlocks the data directory.
@@ -175,9 +189,12 @@ class DiskQueue:
         if self._loop is None:
             self._storage.close()
             return
-        log_ended, snapshots_ended = self._ends
+        log_ended, *others_ended = self._ends
         self._snapshot_queue.put(None)
-        await snapshots_ended
+        if self._read_queue is not None:
+            self._read_queue.put(None)
+        for ended in others_ended:
+            await ended
         self._log_queue.put(None)
         await log_ended
         # After an error nothing may be written, so skip the seal. Close in a thread, because it may need an fsync.
@@ -209,8 +226,8 @@ class DiskQueue:
             else:
                 self._write_batch(self._gather(item))
 
-    def _run_snapshots(self) -> None:
-        while (task := self._snapshot_queue.get()) is not None:
+    def _run_tasks(self, tasks: Queue[_Task | None]) -> None:
+        while (task := tasks.get()) is not None:
             self._run_task(task)
 
     def _next_item(self) -> _Write | _Task | None:
@@ -285,9 +302,9 @@ class DiskQueue:
             yield chunk
 
     def _check_not_failed(self) -> None:
-        """Raises DiskClosed if the other thread has failed, because this thread must then stop writing too."""
+        """Raises DiskClosed if another thread has failed, because this thread must then stop writing too."""
         if self._failed.is_set():
-            raise DiskClosed("the other thread failed")
+            raise DiskClosed("another thread failed")
 
     def _call_loop(self, callback: Callable[..., None], *arguments: Any) -> None:
         assert self._loop is not None

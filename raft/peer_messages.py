@@ -1,6 +1,7 @@
 """Defines the peer messages that the Raft algorithm (the *core*) does not handle: forwarded commands, snapshot chunks
 and membership changes. `raft.transport.codec` has the encoding, and `raft.message_limits` the size limits."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol, final
 
@@ -8,6 +9,7 @@ from msgspec import Struct
 
 from .core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from .core.types import Index, NodeId, Term
+from .storage.payload_refs import Listed
 
 #: Maximum commands and bytes in one `Forward`. A single larger command is sent alone. The limit is low because, on
 #: a slow link, a large message delays all of its commands and the messages of other groups.
@@ -58,6 +60,9 @@ class Beacon(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, t
     body: bytes
 
 
+#: Maximum length of the payloads that one request fetches from a peer.
+FETCH_BYTES_MAX = 1 << 20
+
 #: The messages that a node handles in its turns. The sender does not wait for a reply.
 PeerMessage = Message | Forward | ForwardReply
 
@@ -82,11 +87,13 @@ class SnapshotChunkReply:
     next_offset  the offset at which the leader should continue
     reply        the core's reply, if the snapshot is durable or not needed, or if the leader's term is stale
     refusal      the reason why the follower cannot accept the snapshot now
+    left_bytes   the follower has the file, and is still fetching this many bytes of the payloads that it lists
     """
 
     next_offset: int
     reply: InstallSnapshotReply | AppendEntriesReply | None = None
     refusal: str = ""
+    left_bytes: int = 0
 
 
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -132,6 +139,10 @@ class Transport(Protocol):
         may restart with an older release. Also returns None if the peer's disk was replaced."""
 
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply: ...
+
+    async def fetch_payloads(self, to: NodeId, listed: Sequence[Listed]) -> list[bytes | None]:
+        """Returns the peer's payloads in the same order, and None for each that it lacks. The caller must verify
+        them. It may ask for `FETCH_BYTES_MAX`, or for one larger payload."""
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         """Sends a membership change to the leader."""

@@ -15,6 +15,7 @@ from msgspec import Struct
 from typing_extensions import TypeVar
 
 from .core.types import Index
+from .storage.payload_refs import Payload, PayloadRef
 
 #: A Raft group's *log version* defines which commands its log may contain (`raft.versions`). A new group starts
 #: with this version. A node that reports no version is assumed to have this one.
@@ -52,6 +53,24 @@ class ApplyContext(Struct):
         self.work += things
 
 
+class PayloadOwner(Protocol):
+    """The large payloads of a state machine, which the node moves to disk (`raft/payloads/DESIGN.md`)."""
+
+    @property
+    def large_bytes(self) -> int:
+        """The total length of the large payloads, in memory and on disk."""
+
+    def copy(self) -> Iterator[Payload | bytes]:
+        """Copies the state immediately. The iterator yields the pages of the manifest, and each large payload whose
+        bytes are in memory. Equal states must yield equal pages. Empty pages are ignored."""
+
+    def get(self, key: int) -> bytes | PayloadRef | None:
+        """Returns the payload or its reference, or None if the state has no payload with this key."""
+
+    def release(self, key: int, ref: int) -> None:
+        """Replaces the bytes of a payload with its reference, if the state still has them."""
+
+
 class StateMachine(Protocol):
     """The replicated state of a Raft group."""
 
@@ -60,6 +79,10 @@ class StateMachine(Protocol):
     version: int
     begins: int
     known: int
+
+    @property
+    def payloads(self) -> PayloadOwner | None:
+        """None if snapshots contain all data. Keep no reference to it, because `restore` replaces it."""
 
     def join(self, commands: Sequence[bytes]) -> bytes:
         """Combines commands into one command that executes them in order and returns the list of their results."""

@@ -6,6 +6,9 @@ from .progress import ProgressState
 from .server import Server
 from .types import Index, SnapshotMeta
 
+#: A time long before the start of any clock.
+NEVER_MS = -(1 << 60)
+
 
 def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:
     """Returns the metadata for a snapshot at `index`. That entry must be applied and still in memory."""
@@ -90,6 +93,13 @@ def on_advanced(raft: Server, peer: str, fraction: float) -> None:
     progress = raft.progress.get(peer)
     if progress is not None:
         progress.on_snapshot_advanced(fraction, raft.now_ms)
+
+
+def on_long_copy(raft: Server, peer: str) -> None:
+    """Leader: stops keeping entries and throttling writers for `peer`, until it acknowledges something again."""
+    progress = raft.progress.get(peer)
+    if progress is not None:
+        progress.advanced_ms = NEVER_MS
 
 
 def on_sent(raft: Server, peer: str, delivered: bool) -> None:

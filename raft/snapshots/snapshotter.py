@@ -1,7 +1,8 @@
 """Takes, sends, receives and restores the snapshots of one replica (Raft paper, section 7; thesis 5).
 
     take     The state machine is copied in one step. The copy is encoded in slices on the event loop, so that
-             heartbeats are not delayed. A thread writes the file, and then the log is compacted.
+             heartbeats are not delayed. A thread writes the file, and then the log is compacted. Large payloads
+             go to their own files first (`raft.payloads`).
     send     The newest file is sent to a follower in chunks, and can be resumed (`raft.snapshots.transfer`).
     receive  Chunks go to a temporary file. Then the Raft core (the protocol logic) gets the InstallSnapshot.
     restore  After the log is reset to the snapshot, a thread rebuilds the state machine. The node still replies to
@@ -26,10 +27,13 @@ from ..core import catching_up, snapshotting
 from ..core.messages import InstallSnapshot
 from ..core.types import Index, SnapshotMeta
 from ..disk import DiskClosed
+from ..payloads.keeper import PayloadKeeper, StatePayloads
+from ..payloads.reading import PayloadReader
 from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
+from ..pulse import Pulse
 from ..requests.proposals import Proposals
-from ..state_machine import StateMachine
 from ..storage import Storage, StorageError
+from ..storage.payload_refs import Manifest
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
 from .yielding import PAUSE_SECONDS, in_slices
 
@@ -41,6 +45,8 @@ ENCODED_MAX = 16
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
+#: A snapshot for the sake of the payloads is retried after this time instead, because the group may be idle.
+RETRY_MS = 10_000
 
 logger = get_logger("raft.snapshots")
 
@@ -63,10 +69,7 @@ class _Node(TransferNode, Protocol):
     """The members of `RaftNode` that this module uses."""
 
     proposals: Proposals
-    is_loading: bool
-
-    @property
-    def machine(self) -> StateMachine: ...
+    pulse: Pulse
 
     def on_restored(self, snapshot: SnapshotMeta) -> None: ...
 
@@ -77,10 +80,14 @@ class Snapshotter:
     def __init__(self, node: _Node, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
-        self._sending = SnapshotSending(node, storage, transport)
-        self._receiving = SnapshotReceiving(node, storage)
+        self.keeper = PayloadKeeper(node, storage.payloads, self._start)
+        self.reader = PayloadReader(node, storage.payloads, transport, self._start)
+        self._sending = SnapshotSending(node, storage, transport, self.keeper)
+        self._receiving = SnapshotReceiving(node, storage, self.keeper, self.reader, self._start)
+        node.pulse.listeners.append(self._tend_payloads)
         self.taking = False
         self._not_before: Index = 0
+        self._not_before_ms = 0
         #: The work units counted up to the last snapshot or restore, and the size of the last snapshot in bytes.
         self._work_before = self._bytes = 0
         #: True while the in-memory log retains extra entries for followers that are catching up.
@@ -133,42 +140,72 @@ class Snapshotter:
         few = entries < config.snapshot_entries and node.applier.work - self._work_before < work_max
         if few and self._storage.bytes_since_snapshot < config.snapshot_bytes:
             return False
-        copied = self.copy() if entries else None
+        return self._begin_taking()
+
+    def _tend_payloads(self) -> None:
+        """Runs at each pulse, because the payloads may need work while no entry is applied."""
+        node = self._node
+        if self.taking or self.restoring is not None or node.is_loading or node.machine.payloads is None:
+            return
+        self._receiving.maybe_end_copy()
+        self.reader.maybe_restore()
+        self.keeper.maybe_free()
+        if (self.keeper.wants_snapshot or self.reader.wants_snapshot) and node.core.now_ms >= self._not_before_ms:
+            self._begin_taking()
+
+    def _begin_taking(self) -> bool:
+        node = self._node
+        copied = self.copy() if node.applier.applied_index > node.core.log.snapshot.index else None
         if copied is None:
             return False
         self.taking = True
+        self.reader.wants_snapshot = False
         self._work_before = node.applier.work
-        self._start(self._take(*copied), "take a snapshot")
+        self._start(self._take(*copied, StatePayloads(node.machine.payloads)), "take a snapshot")
         return True
 
-    async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+    async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes], payloads: StatePayloads) -> None:
+        node = self._node
+        try:
+            await payloads.complete()
+            await self.keeper.write(payloads)
+            await self._save(meta, chunks, payloads.manifest)
+            self._compact(meta)
+            await self.keeper.on_saved(meta.index, payloads)
+        except StorageError as error:
+            logger.warning("no snapshot was taken", group=node.group, error=str(error))
+            self._not_before, self._not_before_ms = meta.index + RETRY_ENTRIES, node.core.now_ms + RETRY_MS
+            return
+        finally:
+            self.taking = False
+        self.taken += 1
+        logger.info("snapshot taken", group=node.group, index=meta.index)
+        self.keeper.maybe_free()
+
+    async def _save(self, meta: SnapshotMeta, chunks: Iterator[bytes], manifest: Manifest) -> None:
         node = self._node
         encoded: _Encoded = node.disk.threads.queue(ENCODED_MAX)
         # Compact the log on disk even if a follower is catching up: it gets its entries from the in-memory log.
         retain_from = self._retain_from(meta.index)
         writing = asyncio.ensure_future(
-            node.disk.save_snapshot(meta, _drain(encoded), compact_index=retain_from - 1)
+            node.disk.save_snapshot(meta, _drain(encoded), manifest, compact_index=retain_from - 1)
         )
         writing.add_done_callback(lambda done: done.cancelled() or done.exception())
         whole = False
         try:
             whole = await _encode(self._counted(chunks), encoded, writing)
             await writing
-        except StorageError as error:
-            logger.warning("no snapshot was taken", group=node.group, error=str(error))
-            self._not_before = meta.index + RETRY_ENTRIES
-            return
         finally:
-            self.taking = False
             if not whole:
                 _abandon(encoded)
-        self.taken += 1
+
+    def _compact(self, meta: SnapshotMeta) -> None:
+        """Compacts the in-memory log, unless a newer snapshot from the leader was installed in the meantime."""
+        node = self._node
         if meta.index > node.core.log.snapshot.index:
-            # Compact the in-memory log, unless a newer snapshot from the leader was installed in the meantime.
             retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
             self.retains_extra_entries = needed_from < retain_from
             node.core.snapshot_taken(meta, min(retain_from, needed_from))
-        logger.info("snapshot taken", group=node.group, index=meta.index)
 
     def _counted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         size = 0
@@ -243,6 +280,7 @@ class Snapshotter:
     def _load(self) -> None:
         loaded = self._storage.load_snapshot()
         assert loaded is not None, "the log starts at a snapshot"
+        self._storage.payloads.use(loaded[0].index, self._storage.manifest_of(loaded[0]))
         self._node.machine.restore(self._observed(loaded[1], self._storage.snapshot_bytes))
 
     def _observed(self, chunks: Iterator[bytes], size: int) -> Iterator[bytes]:
@@ -256,10 +294,11 @@ class Snapshotter:
             self._restored_fraction = min(1.0, read / size)
         self._bytes = read
 
-    def _start(self, work: Coroutine[None, None, None], name: str) -> None:
+    def _start(self, work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
         task = asyncio.create_task(work, name=f"{self._node.group}: {name}")
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
+        return task
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

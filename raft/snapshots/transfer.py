@@ -3,7 +3,8 @@
     leader    sends its newest file, starting at the offset that the follower requests. A new transfer to the same
               follower replaces the previous transfer.
     follower  writes the chunks to a temporary file. After the last chunk, it passes the InstallSnapshot message to
-              its *core*, the Raft algorithm without I/O.
+              its *core*, the Raft algorithm without I/O. If the snapshot lists payloads that the follower lacks, the
+              follower fetches them first (`raft.payloads.copying`), and the leader polls it with empty chunks.
 
 Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.
 The leader stops after a rejection, a broken connection or too many replies without progress, or when its core no
@@ -21,12 +22,12 @@ from msgspec.structs import replace
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from ..config import NodeConfig
 from ..core import snapshotting
 from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
-from ..core.types import NodeId
-from ..disk import DiskQueue
-from ..node_view import NodeView
+from ..core.types import NodeId, SnapshotMeta
+from ..payloads.copying import Lacking, PayloadCopy, lacking_in
+from ..payloads.keeper import Hold, PayloadKeeper, PayloadNode, StartTask
+from ..payloads.reading import PayloadReader
 from ..peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
 from ..storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
@@ -36,15 +37,14 @@ SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05
 PAUSE_SECONDS_MAX = 5.0
+#: A follower that is fetching payloads reports its progress at this interval.
+POLL_SECONDS = 0.5
 
 logger = get_logger("raft.snapshots")
 
 
-class TransferNode(NodeView, Protocol):
+class TransferNode(PayloadNode, Protocol):
     """The members of `RaftNode` that this module uses."""
-
-    config: NodeConfig
-    disk: DiskQueue
 
     def receive(self, message: PeerMessage) -> None: ...
 
@@ -58,9 +58,10 @@ class TransferFailed(Exception):
 
 
 class SnapshotSending:
-    def __init__(self, node: TransferNode, storage: Storage, transport: Transport) -> None:
+    def __init__(self, node: TransferNode, storage: Storage, transport: Transport, keeper: PayloadKeeper) -> None:
         self._node = node
         self._storage = storage
+        self._keeper = keeper
         self._transport = transport
         #: The active transfer to each follower. A running transfer stops when a newer transfer replaces it here.
         self._active: dict[NodeId, InstallSnapshot] = {}
@@ -78,7 +79,8 @@ class SnapshotSending:
     async def _run(self, message: InstallSnapshot) -> None:
         node = self._node
         try:
-            reply = await self._stream(message)
+            with self._keeper.hold() as hold:
+                reply = await self._stream(message, hold)
         except CorruptSnapshot as error:
             node.fail(error)
             return
@@ -95,7 +97,7 @@ class SnapshotSending:
         if reply is not None:
             node.receive(reply)
 
-    async def _stream(self, message: InstallSnapshot) -> InstallSnapshotReply | AppendEntriesReply | None:
+    async def _stream(self, message: InstallSnapshot, hold: Hold) -> InstallSnapshotReply | AppendEntriesReply | None:
         """Sends the chunks and returns the reply of the follower's core. Returns None for an obsolete transfer."""
         disk, core = self._node.disk, self._node.core
         reader = await disk.run_aside(self._storage.open_snapshot)
@@ -103,7 +105,10 @@ class SnapshotSending:
             raise TransferFailed("there is no snapshot")
         newest = replace(message, snapshot=reader.meta)
         offset, data, setbacks = 0, b"", 0
+        #: The most and the latest bytes of payloads that the follower had left to fetch.
+        most_bytes = left_bytes = 0
         try:
+            await self._keeper.limit(hold)
             while self._is_wanted(message):
                 chunk = SnapshotChunk(newest, reader.id, reader.size, offset, data, crc32(data))
                 answer = await self._transport.send_chunk(chunk)
@@ -111,7 +116,14 @@ class SnapshotSending:
                     return answer.reply
                 if answer.refusal:
                     raise TransferFailed(answer.refusal)
-                if answer.next_offset > offset:
+                if answer.left_bytes:
+                    most_bytes = max(most_bytes, answer.left_bytes)
+                    if most_bytes > core.config.catch_up_bytes_max:
+                        snapshotting.on_long_copy(core, message.to)
+                    elif answer.left_bytes != left_bytes:
+                        snapshotting.on_advanced(core, message.to, 1.0)
+                    left_bytes = answer.left_bytes
+                elif answer.next_offset > offset:
                     snapshotting.on_advanced(core, message.to, answer.next_offset / reader.size)
                 else:
                     setbacks += 1
@@ -146,9 +158,15 @@ class SnapshotSending:
 
 
 class SnapshotReceiving:
-    def __init__(self, node: TransferNode, storage: Storage) -> None:
+    def __init__(
+        self, node: TransferNode, storage: Storage, keeper: PayloadKeeper, reader: PayloadReader, start: StartTask
+    ) -> None:
         self._node = node
         self._storage = storage
+        self._keeper = keeper
+        self._new_copy = partial(PayloadCopy, node, storage.payloads, reader, start)
+        #: The payloads of the last received snapshot file, if any were missing.
+        self._copy: PayloadCopy | None = None
         #: The InstallSnapshot message in the most recently received chunk.
         self._message: InstallSnapshot | None = None
         #: The part of that snapshot that is on disk.
@@ -166,6 +184,11 @@ class SnapshotReceiving:
                 f"not enough disk space for the leader's snapshot of {self._no_space_bytes} bytes; free some space, "
                 "and the transfer resumes automatically"
             )
+        if (copy := self._copy) is not None and copy.unavailable:
+            return f"{copy.unavailable} payloads of the leader's snapshot are missing; no node has supplied them yet"
+        if copy is not None:
+            done = 1 - copy.left_bytes / copy.size
+            return f"the payloads of the leader's snapshot are being copied: {done:.0%} of {copy.size >> 20} MiB"
         return f"the leader's snapshot is being received: {self._fraction:.0%}"
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
@@ -175,6 +198,9 @@ class SnapshotReceiving:
         if not snapshotting.would_install(self._node.core, chunk.message):
             return await self._pass_to_core(chunk.message, 0)
         self._message = chunk.message
+        if self._copy is not None and self._copy.snapshot_id == chunk.snapshot_id:
+            return await self._advance(self._copy, chunk)
+        self._abandon_copy()
         try:
             if chunk.data:
                 offset = await run_aside(
@@ -186,12 +212,50 @@ class SnapshotReceiving:
             self._fraction = offset / max(1, chunk.size)
             if offset < chunk.size:
                 return SnapshotChunkReply(offset)
-            meta = await run_aside(lambda: storage.finish_snapshot(chunk.snapshot_id))
+            self._keeper.expect(chunk.message.snapshot.index)
+            meta, lacking = await run_aside(partial(self._finish, chunk.snapshot_id))
         except RejectedChunk as rejected:
             return SnapshotChunkReply(rejected.expected_offset)
         except DiskFull:
             return self._reject_for_space(chunk.size)
-        return await self._pass_to_core(replace(chunk.message, snapshot=meta), chunk.size)
+        if not lacking.size:
+            return await self._pass_to_core(replace(chunk.message, snapshot=meta), chunk.size)
+        self._copy = self._new_copy(chunk.snapshot_id, meta, lacking)
+        return await self._advance(self._copy, chunk)
+
+    def _finish(self, snapshot_id: str) -> tuple[SnapshotMeta, Lacking]:
+        meta = self._storage.finish_snapshot(snapshot_id)
+        return meta, lacking_in(self._storage.payloads, self._storage.manifest_of(meta))
+
+    async def _advance(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
+        """Continues to fetch the payloads, and passes the snapshot to the core once all are durable."""
+        is_going = await copy.advance(chunk.message.sender, POLL_SECONDS)
+        if copy is not self._copy:
+            return SnapshotChunkReply(0, refusal="another transfer has replaced this one")
+        if not is_going and copy.is_disk_full:
+            return self._reject_for_space(copy.left_bytes)
+        if not is_going:
+            return SnapshotChunkReply(0, refusal=f"no node has supplied {copy.unavailable} payloads of the snapshot")
+        self._on_space_available()
+        if copy.left_bytes:
+            return SnapshotChunkReply(chunk.size, left_bytes=copy.left_bytes)
+        self._copy = None
+        return await self._pass_to_core(replace(chunk.message, snapshot=copy.meta), chunk.size)
+
+    def _abandon_copy(self) -> None:
+        """Stops fetching payloads. Those that have arrived stay, because a newer snapshot lists most of them."""
+        copy, self._copy = self._copy, None
+        if copy is not None:
+            copy.cancel()
+            # If the node has caught up in another way, its own snapshot may have the same name.
+            if copy.meta.index > self._node.core.log.commit_index:
+                discarded = self._node.disk.run_aside(partial(self._storage.discard_snapshot, copy.meta))
+                discarded.add_done_callback(asyncio.Future.exception)
+
+    def maybe_end_copy(self) -> None:
+        """Stops fetching payloads if the node has caught up without the snapshot."""
+        if self._copy is not None and self._copy.meta.index <= self._node.core.log.commit_index:
+            self._abandon_copy()
 
     def _reject_for_space(self, size: int) -> SnapshotChunkReply:
         if not self._no_space_bytes:

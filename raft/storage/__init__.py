@@ -2,6 +2,7 @@
 
 from .errors import (
     CorruptLog,
+    CorruptPayloads,
     CorruptSnapshot,
     CorruptStorage,
     DataDirectoryGone,
@@ -19,6 +20,7 @@ from .storage import Storage, open_storage
 
 __all__ = [
     "CorruptLog",
+    "CorruptPayloads",
     "CorruptSnapshot",
     "CorruptStorage",
     "DataDirectoryGone",

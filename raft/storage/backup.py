@@ -4,7 +4,8 @@
     0       file header (magic "MUFAKBAK", format version, checksum seed), then one BACKUP record:
                 the wall-clock time (u64, milliseconds) and four strings: group, node, software version, cluster id.
                 A string is a u8 length and UTF-8 bytes. Releases of log version 0 did not write the cluster id.
-    n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record
+    n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record.
+                It also contains the payloads that its manifest lists, in the same order.
 
 Each record has a checksum that depends on its offset (`record.py`). The snapshot's END record proves that the file
 is not truncated. Always verify the whole backup before using any part of it.
@@ -20,6 +21,7 @@ from zlib import crc32
 from ..core.types import SnapshotMeta
 from .errors import CorruptSnapshot
 from .files import REAL_FILES, File
+from .payload_refs import Manifest, Payload, listed_in_all
 from .record import (
     BACKUP_MAGIC,
     FILE_HEADER_BYTES,
@@ -32,8 +34,10 @@ from .record import (
     encode_record,
     read_record,
 )
-from .snapshot_file import SnapshotEncoder, check_snapshot, read_chunks
+from .snapshot_file import Page, SnapshotEncoder, read_chunks, read_snapshot
 
+#: Maximum length of the payloads in one record, unless it has only one payload.
+BACKUP_RECORD_BYTES = 1 << 20
 #: Number of strings in the BACKUP record, without and with the cluster id.
 _TEXTS_MIN, _TEXTS_MAX = 3, 4
 #: Maximum size of the file header plus the BACKUP record.
@@ -75,15 +79,16 @@ class Backup:
 class BackupEncoder(SnapshotEncoder):
     """A `SnapshotEncoder` that writes the backup's header before the snapshot."""
 
-    def __init__(self, head: BackupHead, meta: SnapshotMeta) -> None:
-        super().__init__(meta)
+    def __init__(self, head: BackupHead, meta: SnapshotMeta, manifest: Manifest = ()) -> None:
+        super().__init__(meta, manifest)
         self._head = head
 
     def begin(self) -> bytes:
         body = _encode_head(self._head)
         seed = crc32(body)
         head = encode_record(RecordType.BACKUP, body, offset=FILE_HEADER_BYTES, durable=0, seed=seed)
-        return encode_file_header(BACKUP_MAGIC, seed=seed, meta=self.meta) + head + super().begin()
+        header = encode_file_header(BACKUP_MAGIC, seed=seed, meta=self.meta, has_payloads=bool(self.manifest))
+        return header + head + super().begin()
 
 
 def verify_backup(path: Path) -> Backup:
@@ -95,7 +100,23 @@ def verify_backup(path: Path) -> Backup:
     """
     with closing(REAL_FILES.open_readonly(path)) as file:
         head, start = _read_head(file, path)
-        return Backup(path, head, *check_snapshot(_OffsetView(file, start), path))
+        meta = end = None
+        pages: list[bytes] = []
+        # The pages precede the payloads, so the list is complete when the iteration starts.
+        expected = listed_in_all(pages)
+        for part in read_snapshot(_OffsetView(file, start), path):
+            if isinstance(part, SnapshotMeta):
+                meta = part
+            elif isinstance(part, SnapshotEnd):
+                end = part
+            elif isinstance(part, Page):
+                pages.append(part.data)
+            elif isinstance(part, list) and any((key, ref) != next(expected, None) for key, ref, _ in part):
+                raise CorruptSnapshot(str(path), start, "the payloads do not match the manifest")
+    if next(expected, None) is not None:
+        raise CorruptSnapshot(str(path), start, "payloads are missing")
+    assert meta is not None and end is not None
+    return Backup(path, head, meta, end)
 
 
 def backup_chunks(path: Path) -> Iterator[bytes]:
@@ -103,6 +124,15 @@ def backup_chunks(path: Path) -> Iterator[bytes]:
     with closing(REAL_FILES.open_readonly(path)) as file:
         _, start = _read_head(file, path)
         yield from read_chunks(_OffsetView(file, start), path)
+
+
+def backup_payloads(path: Path) -> Iterator[Payload]:
+    """Yields the payloads of a backup, in the order of its manifest. Works like `backup_chunks`."""
+    with closing(REAL_FILES.open_readonly(path)) as file:
+        _, start = _read_head(file, path)
+        for part in read_snapshot(_OffsetView(file, start), path):
+            if isinstance(part, list):
+                yield from part
 
 
 def _read_head(file: File, path: Path) -> tuple[BackupHead, int]:

@@ -49,6 +49,10 @@ class CorruptSnapshot(CorruptStorage):
     """A snapshot file is damaged or missing, and nothing else on disk can replace it."""
 
 
+class CorruptPayloads(CorruptStorage):
+    """A payload file is damaged, or a payload that a snapshot lists is missing."""
+
+
 class UnknownFormat(StorageError):
     """The file was written by a newer version of this software."""
 

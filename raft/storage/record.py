@@ -23,11 +23,14 @@
     CHUNK         u64 chunk number (from 0), snapshot data
     END           u64 number of chunks, u64 total size of their data, u32 CRC-32 of that data
     BACKUP        the origin of a backup (backup.py)
+    PAGE          pairs of u64 key and u64 reference (payload_refs.py)
+    PAYLOADS      u32 size of a page, the page, and the bytes of its payloads. Only backups have this record.
 
 Integers are little-endian and unsigned. Every file has a 16-byte header before its records:
 
-    0       8     magic     "MUFAKWAL", "MUFAKSNP" or "MUFAKBAK"
-    8       4     version   format version: 2 if the file's SNAPSHOT record has `life` or `lease_ms`, otherwise 1
+    0       8     magic     "MUFAKWAL", "MUFAKSNP", "MUFAKBAK" or "MUFAKPAY"
+    8       4     version   format version: 3 if the file has a PAGE record, 2 if its SNAPSHOT record has `life` or
+                            `lease_ms`, otherwise 1
     12      4     seed      checksum seed. In a log it is random, so clients cannot send data that looks like a valid
                             record. In a snapshot it is the CRC-32 of the SNAPSHOT body, so the file is reproducible.
 
@@ -62,6 +65,8 @@ class RecordType(IntEnum):
     CHUNK = 7
     END = 8
     BACKUP = 9
+    PAGE = 10
+    PAYLOADS = 11
 
 
 class Record(NamedTuple):
@@ -97,8 +102,9 @@ MARK = b"MR"
 LOG_MAGIC = b"MUFAKWAL"
 SNAPSHOT_MAGIC = b"MUFAKSNP"
 BACKUP_MAGIC = b"MUFAKBAK"
+PAYLOADS_MAGIC = b"MUFAKPAY"
 #: The newest version that this code writes. It reads this version and every earlier one.
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
 
 _FILE_HEADER = struct.Struct("<8sII")
 FILE_HEADER_BYTES = _FILE_HEADER.size
@@ -130,10 +136,12 @@ _KINDS = {int(kind): kind for kind in EntryKind}
 _ENTRY_TYPE = int(RecordType.ENTRY)
 
 
-def encode_file_header(magic: bytes, *, seed: int, meta: SnapshotMeta | None = None) -> bytes:
-    """Returns a file header. It has format version 1, unless the configuration in `meta` needs a later version."""
+def encode_file_header(
+    magic: bytes, *, seed: int, meta: SnapshotMeta | None = None, has_payloads: bool = False
+) -> bytes:
+    """Returns a file header with the lowest format version that the content allows."""
     later = meta is not None and meta.configuration.needs_later_version
-    version = FORMAT_VERSION if later else 1
+    version = 3 if has_payloads else 2 if later else 1
     return _FILE_HEADER.pack(magic, version, seed)
 
 

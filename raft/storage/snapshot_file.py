@@ -1,18 +1,21 @@
 """Writes a snapshot file in chunks, and reads it back with full verification.
 
-A file consists of the header, a SNAPSHOT record with the metadata, numbered CHUNK records and an END record.
-`record.py` defines the records, and `snapshots.py` manages the snapshot files of a directory.
+A file consists of the header, a SNAPSHOT record with the metadata, the PAGE records of the manifest, numbered CHUNK
+records and an END record. In a backup, PAYLOADS records follow the chunks. `record.py` defines the records, and
+`snapshots.py` manages the snapshot files of a directory.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 from zlib import crc32
 
 from ..core.types import SnapshotMeta
 from .errors import CorruptSnapshot
 from .files import File, Files, ReadableFile
+from .payload_refs import PAIR_BYTES, Manifest, Payload, pack_payloads, unpack_payloads
 from .record import (
     FILE_HEADER_BYTES,
     RECORD_BYTES_MIN,
@@ -38,6 +41,16 @@ from .record import (
 BLOCK_BYTES = 256 * 1024
 #: Sync each time this many bytes were written. One large sync at the end would delay the syncs of the Raft log.
 SYNC_BYTES = 8 * 1024 * 1024
+
+
+class Page(NamedTuple):
+    """A page of the manifest."""
+
+    data: bytes
+
+
+#: What `read_snapshot` yields. `bytes` is a chunk.
+Part = SnapshotMeta | Page | bytes | list[Payload] | SnapshotEnd
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,18 +86,26 @@ class SnapshotReader:
 
 
 class SnapshotEncoder:
-    """Encodes a snapshot file incrementally. Call `begin`, then `chunk` for each chunk, then `end`."""
+    """Encodes a snapshot file incrementally. Call `begin`, `pages`, then `chunk` for each chunk, then `end`."""
 
-    def __init__(self, meta: SnapshotMeta) -> None:
+    def __init__(self, meta: SnapshotMeta, manifest: Manifest = ()) -> None:
         self.meta = meta
+        self.manifest = manifest
         self._seed = crc32(encode_meta(meta))
         #: File offset of the next record.
         self._offset = FILE_HEADER_BYTES
         self._chunks = self._size = self._checksum = 0
 
     def begin(self) -> bytes:
-        header = encode_file_header(SNAPSHOT_MAGIC, seed=self._seed, meta=self.meta)
+        header = encode_file_header(SNAPSHOT_MAGIC, seed=self._seed, meta=self.meta, has_payloads=bool(self.manifest))
         return header + self._record(RecordType.SNAPSHOT, encode_meta(self.meta))
+
+    def pages(self) -> Iterator[bytes]:
+        return (self._record(RecordType.PAGE, page) for page in self.manifest)
+
+    def payloads(self, payloads: Sequence[Payload]) -> bytes:
+        """Encodes the next payloads of the manifest. Only a backup contains them, after its chunks."""
+        return self._record(RecordType.PAYLOADS, pack_payloads(payloads))
 
     def chunk(self, data: bytes) -> bytes:
         record = self._record(RecordType.CHUNK, encode_chunk(self._chunks, data))
@@ -98,6 +119,7 @@ class SnapshotEncoder:
     def pieces(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yields the bytes of the whole file."""
         yield self.begin()
+        yield from self.pages()
         yield from map(self.chunk, chunks)
         yield self.end()
 
@@ -107,11 +129,11 @@ class SnapshotEncoder:
         return record
 
 
-def write_snapshot(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
+def write_snapshot(file: File, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = ()) -> None:
     """Writes a complete snapshot file. The caller must do the final sync."""
     block: list[bytes] = []
     start = end = synced = 0
-    for piece in SnapshotEncoder(meta).pieces(chunks):
+    for piece in SnapshotEncoder(meta, manifest).pieces(chunks):
         block.append(piece)
         end += len(piece)
         if end - start >= BLOCK_BYTES:
@@ -123,8 +145,8 @@ def write_snapshot(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> N
     file.write(start, b"".join(block))
 
 
-def read_snapshot(file: ReadableFile, path: Path) -> Iterator[SnapshotMeta | bytes | SnapshotEnd]:
-    """Verifies a snapshot file while it yields the metadata, then each chunk, then the END record.
+def read_snapshot(file: ReadableFile, path: Path) -> Iterator[Part]:
+    """Verifies a snapshot file while it yields the content of each record.
 
     Raises:
         CorruptSnapshot: the file is damaged.
@@ -148,6 +170,10 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[SnapshotMeta | byt
                     raise MalformedBody("the END record does not match the chunks or the file size")
                 yield end
                 return
+            elif record.type == RecordType.PAGE and not number and not len(record.body) % PAIR_BYTES:
+                yield Page(record.body)
+            elif record.type == RecordType.PAYLOADS:
+                yield unpack_payloads(record.body)
             else:
                 found, data = decode_chunk(_expect(record, RecordType.CHUNK))
                 if found != number:
@@ -161,6 +187,17 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[SnapshotMeta | byt
 def read_chunks(file: ReadableFile, path: Path) -> Iterator[bytes]:
     """Returns only the chunks of a snapshot file. Raises like `read_snapshot`."""
     return (part for part in read_snapshot(file, path) if isinstance(part, bytes))
+
+
+def read_manifest(file: ReadableFile, path: Path) -> Manifest:
+    """Returns the manifest. Reads and verifies only the start of the file. Raises like `read_snapshot`."""
+    pages = []
+    for part in read_snapshot(file, path):
+        if isinstance(part, Page):
+            pages.append(part.data)
+        elif not isinstance(part, SnapshotMeta):
+            break
+    return pages
 
 
 def check_snapshot(file: ReadableFile, path: Path) -> tuple[SnapshotMeta, SnapshotEnd]:

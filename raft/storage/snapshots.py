@@ -17,10 +17,20 @@ from pathlib import Path
 from zlib import crc32
 
 from ..core.types import Index, SnapshotMeta, Term
+from .atomic_file import publish_file, write_atomically
 from .errors import CorruptSnapshot, DiskFull, RejectedChunk
 from .files import DISK_FULL_ERRNOS, File, Files
+from .payload_refs import Manifest
 from .segment import TEMPORARY_SUFFIX
-from .snapshot_file import SnapshotInfo, SnapshotReader, inspect, intact_bytes, read_chunks, write_snapshot
+from .snapshot_file import (
+    SnapshotInfo,
+    SnapshotReader,
+    inspect,
+    intact_bytes,
+    read_chunks,
+    read_manifest,
+    write_snapshot,
+)
 
 SNAPSHOT_SUFFIX = ".snapshot"
 #: Suffix of a partially received snapshot.
@@ -70,38 +80,26 @@ class Snapshots:
     def path(self, meta: SnapshotMeta) -> Path:
         return self._directory / snapshot_name(meta)
 
-    def save(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
+    def save(self, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = ()) -> None:
         """Writes a snapshot durably. It takes effect only when a log record references it.
 
         Raises:
             DiskFull: there is no space. No file is left behind.
             OSError: the disk has failed and must not be used any more.
         """
-        path = self.path(meta)
-        temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
-        file = None
-        try:
-            file = self._files.create(temporary)
-            write_snapshot(file, meta, chunks)
-            file.sync()
-        except BaseException as error:
-            if file is not None:
-                file.close()
-            if isinstance(error, OSError) and error.errno not in DISK_FULL_ERRNOS:
-                raise
-            with suppress(OSError):
-                self._files.remove(temporary)
-            if isinstance(error, OSError):
-                raise DiskFull(str(error)) from error
-            raise
-        file.close()
-        self._publish(temporary, path)
+        write_atomically(self._files, self.path(meta), lambda file: write_snapshot(file, meta, chunks, manifest))
 
     def load(self, meta: SnapshotMeta) -> Iterator[bytes]:
         """Yields the chunks of a snapshot. Raises like `read_chunks`, possibly after some chunks."""
         path = self.path(meta)
         with closing(self._files.open_readonly(path)) as file:
             yield from read_chunks(file, path)
+
+    def manifest(self, meta: SnapshotMeta) -> Manifest:
+        """Returns the list of the payloads that a snapshot needs. Raises like `read_manifest`."""
+        path = self.path(meta)
+        with closing(self._files.open_readonly(path)) as file:
+            return read_manifest(file, path)
 
     def size(self, meta: SnapshotMeta) -> int:
         with closing(self._files.open_readonly(self.path(meta))) as file:
@@ -212,17 +210,18 @@ class Snapshots:
             self._drop_part()
             raise RejectedChunk(str(error), expected_offset=0) from None
         self.close()
-        self._publish(part.path, self.path(info.meta))
+        publish_file(self._files, part.path, self.path(info.meta))
         return info.meta
+
+    def discard(self, meta: SnapshotMeta) -> None:
+        """Deletes a received snapshot that the log does not refer to."""
+        with suppress(FileNotFoundError):
+            self._files.remove(self.path(meta))
 
     def close(self) -> None:
         if self._part is not None:
             self._part.file.close()
             self._part = None
-
-    def _publish(self, temporary: Path, path: Path) -> None:
-        self._files.rename(temporary, path)
-        self._files.sync_directory(self._directory)
 
     def _part_path(self, snapshot_id: str) -> Path:
         if not _ID.fullmatch(snapshot_id):

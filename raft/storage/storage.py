@@ -1,7 +1,7 @@
-"""Opens the data directory of one group, with its log and snapshots, under an exclusive lock.
+"""Opens the data directory of one group, with its log, snapshots and payloads, under an exclusive lock.
 
 `open_storage` recovers the directory and returns a `Storage`. The disk thread (raft/disk.py) writes and compacts
-the log. A second thread saves and receives snapshot files.
+the log. A second thread saves and receives snapshot files and payload files.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,6 +13,7 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from ..core.ready import Persist
 from ..core.types import SnapshotMeta
 from .files import REAL_FILES, Files, Lock
+from .payloads import Payloads
 from .reading import LOCK_NAME, Recovered, recovered_from
 from .recovery import read_log
 from .side_directories import check_recovered
@@ -65,16 +66,17 @@ def _recover(
             assert log.snapshot is not None and recovered.snapshot is not None
             wal.mark_snapshot(recovered.snapshot)
             snapshots.set_aside(log.snapshot)
+        payloads = Payloads(files, directory)
     except BaseException:
         wal.close()
         raise
-    return Storage(wal, snapshots, lock), recovered
+    return Storage(wal, snapshots, payloads, lock), recovered
 
 
 class Storage:
-    """The log and the snapshots of one group on one node. Create it with `open_storage`."""
+    """The log, the snapshots and the payloads of one group on one node. Create it with `open_storage`."""
 
-    def __init__(self, wal: Wal, snapshots: Snapshots, lock: Lock) -> None:
+    def __init__(self, wal: Wal, snapshots: Snapshots, payloads: Payloads, lock: Lock) -> None:
         self._wal = wal
         self._snapshots = snapshots
         self._lock = lock
@@ -87,6 +89,10 @@ class Storage:
         self.received_bytes = snapshots.received_bytes
         self.receive_snapshot = snapshots.receive
         self.finish_snapshot = snapshots.finish
+        self.discard_snapshot = snapshots.discard
+        self.manifest_of = snapshots.manifest
+        #: The payloads that a snapshot lists must be added here before its marker is written.
+        self.payloads = payloads
 
     # Methods for the disk thread
 

@@ -19,7 +19,7 @@ import asyncio
 import socket
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -47,15 +47,18 @@ from ..peer_messages import (
     TransferReply,
 )
 from ..reporting.observers import UNOBSERVED, Observers
+from ..storage.payload_refs import Listed
 from .codec import (
     FRAME_HEAD_BYTES,
     decode,
     decode_change_reply,
     decode_chunk_reply,
+    decode_fetch_reply,
     decode_transfer_reply,
     encode,
     encode_change,
     encode_chunk,
+    encode_fetch,
     encode_for,
     encode_transfer,
     take_frame,
@@ -328,6 +331,11 @@ class PeerLink:
         answer = self._decoded(decode_chunk_reply, body)
         self._observers.rpc("install_snapshot", time.perf_counter() - started)
         return answer
+
+    async def fetch_payloads(self, group: str, listed: Sequence[Listed]) -> list[bytes | None]:
+        """Asks the peer for payloads. Raises the same errors as `send_chunk`."""
+        body = await self._ask(group, "payloads", encode_fetch(listed), CHUNK_TIMEOUT_S, is_trust_needed=False)
+        return self._decoded(decode_fetch_reply, body)
 
     async def change_members(self, group: str, change: MemberChange) -> MemberChangeReply:
         """Sends a membership change to the peer. Raises the same errors as `send_chunk`."""

@@ -18,7 +18,7 @@ from typing import Any
 from msgspec import NODEFAULT, Struct, defstruct
 from msgspec.structs import astuple, fields, replace
 
-from mufakat_server.common.wire import pack_known, unpack, unpacker
+from mufakat_server.common.wire import WireError, pack_known, unpack, unpacker
 
 from ..core.messages import (
     AppendEntries,
@@ -36,6 +36,7 @@ from ..core.types import Configuration, Entry, EntryKind, Index, NodeId, Snapsho
 from ..joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
 from ..message_limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
 from ..peer_messages import (
+    FETCH_BYTES_MAX,
     Beacon,
     Forward,
     ForwardReply,
@@ -47,6 +48,7 @@ from ..peer_messages import (
     TransferReply,
 )
 from ..state_machine import FIRST_VERSION
+from ..storage.payload_refs import LENGTH_SHIFT, Listed
 
 
 class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):
@@ -94,6 +96,7 @@ _ChunkReply = defstruct(
         ("next_offset", int),
         ("reply", InstallSnapshotReply | AppendEntriesReply | None),
         ("refusal", str, ""),
+        ("left_bytes", int, 0),
     ],
     array_like=True,
     forbid_unknown_fields=True,
@@ -176,6 +179,9 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
     row = [reply.next_offset, reply.reply]
+    if reply.left_bytes:
+        # Only a leader that sends a manifest gets this field, and such a leader knows it.
+        return pack_known([*row, reply.refusal, reply.left_bytes])
     # Omit an empty `refusal`, because earlier releases expect two fields. They cannot decode a reply that has a
     # refusal. That is harmless, because the decoding error ends the transfer, just as the refusal would.
     return pack_known([*row, reply.refusal] if reply.refusal else row)
@@ -183,7 +189,20 @@ def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
 
 def decode_chunk_reply(data: bytes) -> SnapshotChunkReply:
     read = _read_chunk_reply(data)
-    return SnapshotChunkReply(read.next_offset, read.reply, read.refusal)
+    return SnapshotChunkReply(read.next_offset, read.reply, read.refusal, read.left_bytes)
+
+
+encode_fetch = encode_fetch_reply = pack_known
+decode_fetch_reply: Callable[[bytes], list[bytes | None]] = unpacker(list[bytes | None])
+_read_fetch = unpacker(list[tuple[int, int]])
+
+
+def decode_fetch(data: bytes) -> list[Listed]:
+    """Decodes a request for payloads. Raises WireError, also if it asks for too much."""
+    listed: list[Listed] = _read_fetch(data)
+    if len(listed) > 1 and sum([max(0, ref) >> LENGTH_SHIFT for _, ref in listed]) > FETCH_BYTES_MAX:
+        raise WireError(f"the payloads have more than {FETCH_BYTES_MAX} bytes")
+    return listed
 
 
 def encode_for(group: str, message: PeerMessage | Beacon) -> bytes:

@@ -11,7 +11,7 @@ An address from the settings has priority over the configuration, because an ope
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import aiohttp
@@ -33,6 +33,7 @@ from ..peer_messages import (
     TransferReply,
 )
 from ..reporting.observers import UNOBSERVED, Observers
+from ..storage.payload_refs import Listed
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
@@ -223,6 +224,9 @@ class HttpTransport:
 
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._link(chunk.message.to).send_chunk(self._group, chunk)
+
+    async def fetch_payloads(self, to: NodeId, listed: Sequence[Listed]) -> list[bytes | None]:
+        return await self._link(to).fetch_payloads(self._group, listed)
 
     def _link(self, to: NodeId) -> PeerLink:
         link = self._links.get(to)

@@ -3,6 +3,7 @@
     POST /raft/{group}/request_vote      RequestVote -> its reply (all bodies are msgpack)
     POST /raft/{group}/append_entries    AppendEntries -> its reply
     POST /raft/{group}/install_snapshot  snapshot chunk -> the next offset, or the final Raft reply
+    POST /raft/{group}/payloads          keys and references -> the payloads that this node has
     POST /raft/{group}/members           MemberChange for the leader -> its outcome
     POST /raft/{group}/transfer          the id of a successor, sent to the leader -> TransferReply
     POST /raft/{group}/inquiry           a service's query or probe -> its reply (`raft.queries`)
@@ -32,6 +33,7 @@ from .. import joining, leadership
 from ..core.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, RequestVote, RequestVoteReply
 from ..core.types import NodeId
 from ..disk import DiskClosed
+from ..errors import RaftError
 from ..group_identity import described_life, may_be_the_same
 from ..node import RaftNode
 from ..peer_messages import Beacon
@@ -42,12 +44,14 @@ from .codec import (
     decode_admission_request,
     decode_change,
     decode_chunk,
+    decode_fetch,
     decode_frame,
     decode_transfer,
     encode,
     encode_admission_reply,
     encode_change_reply,
     encode_chunk_reply,
+    encode_fetch_reply,
     encode_transfer_reply,
 )
 from .endpoint import is_named
@@ -107,6 +111,7 @@ class PeerListener:
         app.router.add_get("/raft/stream", self.stream)
         app.router.add_get(duplicate_id.PATH, self.check_duplicate_id)
         app.router.add_post("/raft/{group}/install_snapshot", self.install_snapshot)
+        app.router.add_post("/raft/{group}/payloads", self.serve_payloads)
         app.router.add_post("/raft/{group}/members", self.change_members)
         app.router.add_post("/raft/{group}/transfer", self.start_transfer)
         app.router.add_post("/raft/{group}/inquiry", self.inquire)
@@ -156,6 +161,16 @@ class PeerListener:
             # Do not log the error. After a disk failure, the node stops and logs the cause itself.
             raise web.HTTPServiceUnavailable(text="this node's storage has failed or is closed") from error
         return self._answer(encode_chunk_reply(reply))
+
+    async def serve_payloads(self, request: web.Request) -> web.Response:
+        node = self._accepting_node(request)
+        try:
+            found = await node.payloads.serve(decode_fetch(await request.read()))
+        except WireError as error:
+            raise self._unreadable(error) from error
+        except RaftError as error:
+            raise web.HTTPServiceUnavailable(text=str(error)) from error
+        return self._answer(encode_fetch_reply(found))
 
     async def change_members(self, request: web.Request) -> web.Response:
         node = self._accepting_node(request)

@@ -62,7 +62,7 @@ class Version0Tables(LockTables):
         """Returns the owner's first waiter for the key, or None."""
         return next((waiter for waiter in self.waits.get(owner, {}).values() if waiter.key == key), None)
 
-    def snapshot(self) -> Iterator[list[Any]]:
+    def snapshot(self, version: int = 0) -> Iterator[list[Any]]:
         return map(_in_version0_format, super().snapshot())
 
     def restore_waiter(self, waiter: Waiter) -> None:

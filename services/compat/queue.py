@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.queue.replicated import commands, life_cycle, snapshots
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
@@ -50,14 +51,14 @@ PLAIN = QueueSettings(
     paused=False, max_dead=ANY_COUNT, max_dead_bytes=ANY_BYTES, dead_ttl_ms=0,
 )  # fmt: skip
 
-MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "store"))
+MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
 STORE = Conversion(
     moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
     replaced=("changed_queues", "expiry_budget", "forget_at_ms", "queue_calendar", "queues", "version"),
     unused=(
         "by_source", "changed_groups", "consumers", "dates", "dedup_bytes", "garbage", "has_more_idle", "label_bytes",
-        "moves", "queues_due", "schedules", "sweeps",
+        "moves", "popped", "queues_due", "schedules", "sweeps",
     ),
 )  # fmt: skip
 QUEUE = Conversion(
@@ -164,9 +165,9 @@ class Version0QueueMachine(QueueMachine):
         queue = self.store.queues.get(name)
         return 0 if queue is None else queue.settings.message_ttl_ms
 
-    def snapshot(self) -> Iterator[list[Any]]:
+    def snapshot(self, version: int = 0) -> Iterator[Record]:
         """Returns records that release `fc3f489` can read, without the newer settings and counters."""
-        return map(_to_version0, super().snapshot())
+        return map(_to_version0, snapshots.records_of(self.store))
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         store = Version0Store()
@@ -198,8 +199,8 @@ class Version0QueueMachine(QueueMachine):
         to.take_over(store)
 
 
-def _to_version0(record: list[Any]) -> list[Any]:
-    if record[0] != "queue":
+def _to_version0(record: Record) -> Record:
+    if not isinstance(record, list) or record[0] != "queue":
         return record
     table, name, settings, counters, *_ = record
     return [table, name, settings[:SETTINGS], counters[:COUNTERS]]

@@ -7,6 +7,7 @@ nor clients.
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from hashlib import blake2b
+from itertools import chain
 from pathlib import Path
 from typing import Annotated
 
@@ -15,9 +16,11 @@ from msgspec import Meta
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import SnapshotMeta
+from mufakat_server.raft.payloads.keeper import StatePayloads
 from mufakat_server.raft.snapshots.yielding import in_slices
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
+from mufakat_server.raft.storage.backup import BACKUP_RECORD_BYTES, BackupEncoder, BackupHead
+from mufakat_server.raft.storage.payload_refs import Listed, Payload, in_groups, listed_in_all
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
@@ -91,15 +94,20 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
         node = call.context.nodes[group]
         await node.read_index(call.deadline_ms)
         meta, chunks = _copy(node)
-        head = _head(call.context, group)
-        encoder = BackupEncoder(head, meta)
-        yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
-        yield encoder.begin()
+        head, payloads = _head(call.context, group), StatePayloads(node.machine.payloads)
         if node.machine.version == VERSION_0:
-            yield encoder.chunk(VERSION_0_CHUNK)
-        async for chunk in in_slices(chunks):
-            yield encoder.chunk(chunk)
-        yield encoder.end()
+            chunks = chain((VERSION_0_CHUNK,), chunks)
+        with node.snapshotter.keeper.hold() as hold:
+            await node.snapshotter.keeper.limit(hold)
+            await payloads.complete()
+            encoder = BackupEncoder(head, meta, payloads.manifest)
+            yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
+            yield encoder.begin()
+            async for piece in in_slices(chain(encoder.pages(), map(encoder.chunk, chunks))):
+                yield piece
+            async for listed in in_slices(in_groups(listed_in_all(payloads.manifest), BACKUP_RECORD_BYTES)):
+                yield encoder.payloads(await _read_all(node, payloads, listed))
+            yield encoder.end()
     if body.record:
         await record_backup(call.context, group, head.taken_ms)
         logger.info("backup taken", group=group, index=meta.index)
@@ -162,6 +170,16 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
     async for chunk in in_slices(chunks):
         digest.update(chunk)
     return digest.hexdigest()
+
+
+async def _read_all(node: Replica, payloads: StatePayloads, listed: list[Listed]) -> list[Payload]:
+    in_memory = payloads.in_memory
+    found = await node.payloads.read([each for each in listed if each[0] not in in_memory])
+    for key, _ in listed:
+        if key not in in_memory and key not in found:
+            logger.error("a backup failed, because no node has supplied a payload", group=node.group, key=key)
+            raise refused("storage_failed", f"The payload of message {key} is damaged. Run `mufakat doctor`.")
+    return [in_memory.get(key) or Payload(key, ref, found[key]) for key, ref in listed]
 
 
 def _move_aside(environment: Environment, directory: Path) -> Path:

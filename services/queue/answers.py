@@ -316,6 +316,7 @@ def _with_raw_payloads(messages: Sequence[DeliveryResult | MessageResult]) -> li
     """Returns copies of the messages. Payload and headers are wrapped in `Raw`, so they are not encoded again."""
     copies = []
     for message in messages:
+        assert type(message["payload"]) is bytes, "the caller loads the payloads"
         copy = {**message, "payload": Raw(message["payload"])}
         if "headers" in message:
             copy["headers"] = Raw(message["headers"])

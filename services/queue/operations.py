@@ -52,12 +52,14 @@ from .config_bodies import ConfigBody, configure_of
 from .local.consuming import UndeliveredMessages, consume, consumer_args, store_of
 from .local.dates import replicate_dated
 from .local.history import QueueHistory
+from .local.loading import PayloadLoader, unreadable_error
 from .local.metrics import Deliveries, count_deliveries, count_enqueued, measure
 from .local.retention import configure_audited, preview
 from .local.subscribing import AbandonedDeliveries, DeliveryCommand, attach_delivery, subscribe, update_unacked
 from .local.waiting import WaitLists
 from .replicated import commands, queries
 from .replicated.machine import QueueMachine
+from .replicated.query_results import PeekResult
 from .replicated.results import SendResult
 
 _ONE = {"msg_id": "17", "receipt": "4"}
@@ -74,6 +76,7 @@ def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
     abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
     deliveries = context.parts[Deliveries] = Deliveries()
+    context.parts[PayloadLoader] = PayloadLoader(node, context.background)
 
     def read(named: Collection[str]) -> Iterable[Sample]:
         for queue, count in deliveries.rows(named):
@@ -215,6 +218,7 @@ async def pop(call: Call[QueueMachine], body: bodies.PopBody) -> Popped | Empty 
     if "item" not in result:
         return to_answer(result, Popped, Empty)
     count_deliveries(call, body.queue, [result["delivery"]])
+    assert type(result["item"]) is bytes, "`consume` loads the payload"
     return Popped(
         item=Raw(result["item"]),
         msg_id=result["msg_id"],
@@ -382,11 +386,19 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
         found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
         if found is None:
             return Peeked(queue=body.queue, state=None, messages=[], next=None)
+        await _load_peeked(call, found)
         return Peeked(queue=found["queue"], state=found["state"], messages=peeked_of(found["messages"]), next=None)
     page = queries.peek(
         machine.store, body.queue, body.state, body.limit, now_ms, after, body.contains, wall_ms=wall_ms
     )
+    await _load_peeked(call, page)
+    page = queries.matching(page, body.limit, body.contains)
     return Peeked(queue=body.queue, state=body.state, messages=peeked_of(page["messages"]), next=page["next"])
+
+
+async def _load_peeked(call: Call[QueueMachine], page: PeekResult) -> None:
+    if unreadable := await call.context.parts[PayloadLoader].complete(page["messages"]):
+        raise unreadable_error(unreadable[0], "This page cannot be shown.")
 
 
 def check_queue_name(call: Call[QueueMachine], name: str) -> None:

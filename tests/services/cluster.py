@@ -129,6 +129,7 @@ class Replica:
         )  # fmt: skip
         self.proposals = SimpleNamespace(gate=None, held=[], review_held=lambda now_ms, hold_ms_max: None)
         self.pulse, self.has_majority, self.is_disk_full = Pulse(), lambda: True, False
+        self.payloads = SimpleNamespace(files=SimpleNamespace(used_bytes=0))
         self.turn_hooks: dict[Callable[[int], None], None] = {}
         self._turn: asyncio.Handle | None = None
         self._is_woken = False

@@ -37,9 +37,9 @@ def large_commits_counted(world: World) -> Iterator[None]:
         if moment := _moment_of(machine):
             world.count(f"large commit: {event} while {moment}")
 
-    def counted_snapshot(machine: CacheMachine) -> Iterator[list[Any]]:
+    def counted_snapshot(machine, version=0) -> Iterator[list[Any]]:
         count("snapshot taken", machine)
-        return snapshot(machine)
+        return snapshot(machine, version)
 
     def observed_start(node: RaftNode) -> None:
         own_index, led_terms = node.core.log.snapshot.index, set[int]()

@@ -17,6 +17,15 @@ CHUNK_BYTES = 32 << 10
 SPLIT_RECORDS_SINCE, PART_BYTES = 9, 512 << 10
 
 
+class PackedRecord(bytes):
+    """A record that is encoded already, so that several snapshots can share the work."""
+
+    __slots__ = ()
+
+
+Record = list[Any] | PackedRecord
+
+
 def chunks_of(head: list[Any], records: Iterable[Any], version: int) -> Iterator[bytes]:
     """Yields the chunks. The small records in `head` come first, and do not count towards the size of a chunk.
 
@@ -25,7 +34,7 @@ def chunks_of(head: list[Any], records: Iterable[Any], version: int) -> Iterator
     may_split = version >= SPLIT_RECORDS_SINCE
     chunk, size = [pack(each) for each in head], 0
     for record in records:
-        packed = pack_large(record) if may_split else pack(record)
+        packed = record if type(record) is PackedRecord else pack_large(record) if may_split else pack(record)
         start = 0
         while may_split and len(packed) - start > PART_BYTES:
             yield pack([*chunk, [packed[start : start + PART_BYTES]]])

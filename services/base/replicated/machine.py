@@ -13,15 +13,23 @@ from typing import Any, Generic, NamedTuple, Protocol, cast
 from typing_extensions import TypeVar
 
 from mufakat_server.common.wire import pack
-from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext, PayloadOwner
 
-from .chunks import chunks_of, records_in
+from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
 from .envelope import BATCH_OP, join_commands, unpack_command
 from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, result_of
 from .key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
-from .versions import KNOWN, RaiseVersion, RaiseVersionResult, UnknownCommand, UnknownVersion, newest
+from .versions import (
+    KNOWN,
+    PAYLOAD_FILES_SINCE,
+    RaiseVersion,
+    RaiseVersionResult,
+    UnknownCommand,
+    UnknownVersion,
+    newest,
+)
 
 #: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
 #: group do not have this chunk, because a release of that version must be able to read them.
@@ -64,7 +72,8 @@ class ServiceMachine(Protocol):
     def used(self) -> dict[str, int]:
         """Returns the current usage by limit name. Omits limits that apply per item, such as per key."""
 
-    def snapshot(self) -> Iterator[list[Any]]: ...
+    def snapshot(self, version: int = 0) -> Iterator[Record]:
+        """Copies the state, and returns its records in the format of this log version."""
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         """Fills an empty state machine with the records of `snapshot`."""
@@ -137,6 +146,11 @@ class ReplicatedMachine(Generic[MachineT]):
     def limits(self) -> Limits:
         """All limits of the group, including those of the service."""
         return self.inner.limits
+
+    @property
+    def payloads(self) -> PayloadOwner | None:
+        """The attribute `payloads` of the service's state machine, if it has one and the log version allows it."""
+        return getattr(self.inner, "payloads", None) if self.version >= PAYLOAD_FILES_SINCE else None
 
     def used(self) -> dict[str, int]:
         return {**self.inner.used(), **self.idempotency.used()}
@@ -231,7 +245,7 @@ class ReplicatedMachine(Generic[MachineT]):
         head: list[Any] = [{"version": self.version}] if self.version > FIRST_VERSION else []
         if limits := self.limits.row():
             head.append(limits)
-        return chunks_of([*head, count], chain(stored, self.inner.snapshot()), self.version)
+        return chunks_of([*head, count], chain(stored, self.inner.snapshot(self.version)), self.version)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Builds a new state from a snapshot, and then replaces the current state with it. This may run on another

@@ -130,7 +130,7 @@ class CacheMachine:
         leases = found.fill_leases + self.store.fill_leases.extra_weight
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": leases}
 
-    def snapshot(self) -> Iterator[list[Any]]:
+    def snapshot(self, version: int = 0) -> Iterator[list[Any]]:
         return snapshots.snapshot(self.store)
 
     def restore(self, records: Iterable[list[Any]]) -> None:

@@ -160,7 +160,7 @@ class LockMachine:
     def next_due_ms(self) -> int | None:
         return self._tables.next_due_ms()
 
-    def snapshot(self) -> Iterator[list[Any]]:
+    def snapshot(self, version: int = 0) -> Iterator[list[Any]]:
         return self._tables.snapshot()
 
     def restore(self, records: Iterable[list[Any]]) -> None:

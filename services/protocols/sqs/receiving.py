@@ -109,6 +109,7 @@ def _received(
     call: SqsCall, delivery: DeliveryResult, due_ms: int | None, is_chosen: Callable[[str], bool], names: set[str]
 ) -> shapes.Message:
     """Converts a delivery. `is_chosen` selects its message attributes, and `names` its system attributes."""
+    assert type(delivery["payload"]) is bytes, "`consume` loads the payloads"
     body = headers.text_of(delivery["payload"])
     attributes, noted = headers.read_headers(delivery.get("headers", b""))
     chosen = {name: value for name, value in attributes.items() if is_chosen(name)}

@@ -9,6 +9,9 @@ If a delivery is committed but the client has disconnected, the node requeues th
 necessary. Such a delivery does not count towards `max_deliveries`. The node does not requeue in two cases:
 - The request has an `Idempotency-Key`. The client's retry then gets the stored response with the message.
 - The command is a `Pop`, which has already deleted the message.
+
+Payloads that are on disk are read before the command is proposed. If a delivered payload still cannot be read, the
+delivery is undone, and the message is delayed so that it does not block its queue.
 """
 
 import asyncio
@@ -18,6 +21,7 @@ from typing import TypedDict
 from msgspec.structs import replace
 
 from mufakat_server.common.system.runtime import Background
+from mufakat_server.raft.storage.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -29,12 +33,17 @@ from ..replicated.dequeuing import nothing_for
 from ..replicated.machine import QueueMachine
 from ..replicated.results import DequeueResult
 from ..replicated.store import QueueStore
+from .loading import PayloadLoader, unreadable_error
 from .waiting import Waiter, WaitLists
 
 #: A waiting consumer also polls at this interval, because installing a Raft snapshot adds messages without waking it.
 RECHECK_S = 1.0
 #: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
 ATTEMPTS_MAX = 1_500
+#: A pop cannot be undone, so it first checks this many payloads. Concurrent pops may take the first messages.
+POPS_AHEAD = 64
+#: A message whose payload no node supplies is tried again after this time.
+UNREADABLE_DELAY_MS = 30_000
 
 
 class ConsumerFields(TypedDict, total=False):
@@ -139,13 +148,67 @@ async def ask(
 ) -> DequeueResult:
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
+    node, parts = call.node(), call.context.parts
+    if node.payloads.files.used_bytes:
+        await _read_ahead(parts[PayloadLoader], command)
     if isinstance(command, Pop) or call.given_key is not None:
-        return await call.replicate_at(call.node(), command, original)
-    undelivered = call.context.parts[UndeliveredMessages]
-    call.on_undelivered = undelivered.requeue
-    result = await call.replicate(command)
-    call.undo = partial(undelivered.requeue, result)
+        result = await call.replicate_at(node, command, original)
+    else:
+        call.on_undelivered = parts[UndeliveredMessages].requeue
+        result = await call.replicate(command)
+        call.undo = partial(parts[UndeliveredMessages].requeue, result)
+    if "item" in result and type(result["item"]) is PayloadRef:
+        await _load_item(parts[PayloadLoader], result)
+    for message in result.get("messages", ()):
+        if type(message["payload"]) is PayloadRef:
+            await _load_messages(call, result)
+            break
     return result
+
+
+async def _read_ahead(loader: PayloadLoader, command: Dequeue | Pop) -> None:
+    if isinstance(command, Dequeue):
+        await loader.read_ahead(command.queue, command.max)
+    elif unreadable := await loader.read_ahead(command.queue, POPS_AHEAD):
+        raise unreadable_error(unreadable[0], "A pop could lose it, so nothing was popped; /queue/deq still works.")
+
+
+async def _load_item(loader: PayloadLoader, result: DequeueResult) -> None:
+    message_id = int(result["msg_id"])
+    found = await loader.load([(message_id, int(result["item"]))])
+    if not found:
+        raise refused(
+            "outcome_unknown",
+            f"Message {message_id} was popped, but no node has supplied its payload. Retry with the same "
+            "`Idempotency-Key`.",
+        )
+    result["item"] = found[message_id]
+
+
+async def _load_messages(call: Call[QueueMachine], result: DequeueResult) -> None:
+    """Replaces the references with the payloads. Undoes all deliveries if a payload is unreadable, because skipping
+    one message could break the order of its message group."""
+    undo, call.undo = call.undo, None
+    try:
+        unreadable = await call.context.parts[PayloadLoader].complete(result["messages"])
+    except BaseException:
+        if undo is not None:
+            undo()
+        raise
+    if not unreadable:
+        call.undo = undo
+        return
+    nacks = [
+        Nack(int(each["msg_id"]), each["receipt"], UNREADABLE_DELAY_MS, unseen=True)
+        for each in result["messages"]
+        if int(each["msg_id"]) in unreadable
+    ]
+    try:
+        await asyncio.gather(*map(call.replicate_without_key, nacks))
+    finally:
+        # This ignores the messages that are delayed now, because their receipts have ended.
+        call.context.parts[UndeliveredMessages].requeue(result)
+    raise unreadable_error(unreadable[0], "The message is delayed, and the next request gets other messages.")
 
 
 def unseen(delivery: tuple[int, str]) -> Nack:

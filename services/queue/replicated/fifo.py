@@ -79,6 +79,11 @@ class Fifo:
     def __len__(self) -> int:
         return sum([len(chunk.ids) for chunk in self._chunks]) - self._head
 
+    def __iter__(self) -> Iterator[int]:
+        """Yields the ids in order, without the cost of a copy. Do not change the FIFO while iterating."""
+        for number, chunk in enumerate(self._chunks):
+            yield from map(chunk.ids.__getitem__, range(0 if number else self._head, len(chunk.ids)))
+
     def append(self, message_id: int) -> None:
         chunk = self._chunks[-1]
         if len(chunk.ids) >= CHUNK_IDS:

@@ -17,9 +17,10 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, PAYLOAD_FILES_SINCE
 
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
@@ -38,10 +39,12 @@ from .limits import (
     EXPIRED_PER_ENTRY_MAX,
     FORGOTTEN_PER_ENTRY_MAX,
     GARBAGE_PER_ENTRY,
+    LARGE_PAYLOAD_BYTES,
     LIMITS,
     SHARED_DELIVERIES_MAX,
 )
 from .messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
+from .payloads import QueuePayloads
 from .results import (
     AckBatchResult,
     AckItemResult,
@@ -79,6 +82,7 @@ class QueueMachine:
 
     def _use(self, store: QueueStore) -> None:
         self.store = store
+        self.payloads = QueuePayloads(store)
         self._capacity = capacity = self.CAPACITY(store, self.limits)
         self._dequeuer = Dequeuer(store, capacity)
         self._handlers = dict((
@@ -135,7 +139,11 @@ class QueueMachine:
 
     def to_store(self, result: DequeueResult) -> DequeueResult:
         """Returns the result to store under an idempotency key. It omits payloads, which a retry looks up again.
-        Only a dequeue has `messages`, so this method and `repeat` return any other result unchanged."""
+        Only a dequeue has `messages` and only a pop has `item`, so other results stay unchanged."""
+        store = self.store
+        if "item" in result and len(result["item"]) >= LARGE_PAYLOAD_BYTES and store.version >= PAYLOAD_FILES_SINCE:
+            store.popped.keep(int(result["msg_id"]), result["item"], store.time_ms, self.limits.in_force)
+            return {**result, "item": b""}
         if "messages" not in result:
             return result
         return {**result, "messages": [without_content(delivery) for delivery in result["messages"]]}
@@ -143,6 +151,9 @@ class QueueMachine:
     def repeat(self, context: ApplyContext, command: Command, kept: DequeueResult) -> DequeueResult | None:
         """Returns the result for a retried command: the stored result `kept`, without the messages that are cancelled
         or no longer in flight. Returns None if the command is an SQS `Receive` that must be executed again."""
+        if "item" in kept and not kept["item"]:
+            popped = self.store.popped.table.get(int(kept["msg_id"]))
+            return {"ok": True, "answer": "not_kept"} if popped is None else {**kept, "item": popped.payload}
         if "messages" not in kept:
             return kept
         current = []
@@ -182,6 +193,8 @@ class QueueMachine:
             store.activate_groups(context)
         if store.changed_queues:
             expiry.update_due_times(store)
+        if store.popped.bytes:
+            context.spend(store.popped.expire(now_ms))
         if store.garbage:
             del store.garbage[-GARBAGE_PER_ENTRY:]
         if now_ms >= store.forget_at_ms:
@@ -194,6 +207,8 @@ class QueueMachine:
             return store.time_ms
         messages_ms = store.calendar.next_due_ms()
         queues_ms = store.queue_calendar.next_due_ms() if store.queues_due else None
+        if store.popped.bytes and (popped_ms := store.popped.next_due_ms()) is not None:
+            queues_ms = popped_ms if queues_ms is None else min(queues_ms, popped_ms)
         if messages_ms is None or queues_ms is None:
             return queues_ms if messages_ms is None else messages_ms
         return min(messages_ms, queues_ms)
@@ -209,9 +224,9 @@ class QueueMachine:
             "dedup_bytes_per_queue_max": max([each.window_bytes for each in store.queues.values()], default=0),
         }
 
-    def snapshot(self) -> Iterator[list[Any]]:
+    def snapshot(self, version: int = 0) -> Iterator[Record]:
         """Takes a point-in-time copy and returns its records; see `snapshots` for the format."""
-        return snapshots.records_of(self.store)
+        return snapshots.records_of(self.store, version)
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         store = QueueStore()

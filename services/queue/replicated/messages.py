@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from mufakat_server.raft.storage.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .limits import (
@@ -167,8 +168,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     #: Name of the queue. This is the same string object as `Queue.name`.
     queue: str
-    #: JSON text.
-    payload: bytes
+    #: JSON text, or its reference if this node keeps it on disk. `apply` may use only its length.
+    payload: bytes | PayloadRef
     priority: int
     enqueued_ms: int
     #: End of the message's own TTL. If 0, the `message_ttl` of the queue applies (`Queue.expires_ms`).
@@ -266,8 +267,9 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
 
 def new_message(
-    queue: str, now_ms: int, payload: bytes, priority: int, delay_ms: int, ttl_ms: int, details: Details | None = None
-) -> Message:
+    queue: str, now_ms: int, payload: bytes | PayloadRef, priority: int, delay_ms: int, ttl_ms: int,
+    details: Details | None = None,
+) -> Message:  # fmt: skip
     """Returns a message that is enqueued at `now_ms`. Pass 0 for no delay or no TTL."""
     return Message(
         queue, payload, priority, now_ms,

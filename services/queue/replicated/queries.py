@@ -14,6 +14,8 @@ from collections.abc import Iterable, Iterator
 from heapq import heapify
 from typing import NamedTuple
 
+from mufakat_server.raft.storage.payload_refs import PayloadRef
+
 from .limits import DELIVERY_BYTES_MAX
 from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
 from .query_results import (
@@ -30,6 +32,8 @@ from .store import QueueStore
 
 #: Maximum number of ids that one peek scans. This includes leftover ids of messages that were already removed.
 SCANNED_MAX = 10_000
+#: Maximum number of payloads that one search reads from disk.
+UNCHECKED_MAX = 2_000
 #: The failure reason that a peek shows for a message whose visibility timeout expired.
 TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API, indexed by `State`.
@@ -227,22 +231,47 @@ def peek(
     """Returns one page of the messages in `state` that have the text `contains` in their payload.
 
     `next` is the cursor for the next page, or None on the last page. With `contains`, any page may be empty.
+    A search lists all messages whose payload is on disk. Load these payloads, and then call `matching`.
     """
     queue = store.queues.get(name)
     needles = _needles(contains)
     messages: list[MessageResult] = []
-    last, size = after, 0
+    cursors: list[Cursor] = []
+    page: PeekResult = {"messages": messages, "next": None}
+    last, size, unchecked = after, 0, 0
     for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after)):
-        if len(messages) >= limit or scanned >= SCANNED_MAX or size >= DELIVERY_BYTES_MAX:
+        is_full = len(messages) - unchecked >= limit or unchecked >= UNCHECKED_MAX
+        if is_full or scanned >= SCANNED_MAX or size >= DELIVERY_BYTES_MAX:
             assert last is not None, "at least one message was scanned"
-            return {"messages": messages, "next": last.as_text(state)}
+            page["next"] = last.as_text(state)
+            break
         last = cursor
         message = store.messages.get(cursor.msg_id)
         if message is not None and not _is_expired(store, message, now_ms):
             size += message.content_bytes
-            if any(map(message.payload.__contains__, needles)):
-                messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms))
-    return {"messages": messages, "next": None}
+            if isinstance(message.payload, PayloadRef):
+                unchecked += bool(contains)
+            elif not any(map(message.payload.__contains__, needles)):
+                continue
+            messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms))
+            cursors.append(cursor)
+    if unchecked:
+        page["cursors"] = [each.as_text(state) for each in cursors]
+    return page
+
+
+def matching(page: PeekResult, limit: int, contains: str) -> PeekResult:
+    """Finishes a search whose payloads were loaded after `peek`."""
+    if "cursors" not in page:
+        return page
+    needles = _needles(contains)
+    found = [
+        (message, cursor)
+        for message, cursor in zip(page["messages"], page["cursors"], strict=True)
+        if isinstance(payload := message["payload"], bytes) and any(map(payload.__contains__, needles))
+    ]
+    cursor = found[limit - 1][1] if len(found) > limit else page["next"]
+    return {"messages": [message for message, _ in found[:limit]], "next": cursor}
 
 
 def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> FindResult | None:

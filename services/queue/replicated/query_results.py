@@ -2,6 +2,8 @@
 
 from typing import Literal, NotRequired, TypedDict
 
+from mufakat_server.raft.storage.payload_refs import PayloadRef
+
 #: The name of a message's state in the API.
 StateName = Literal["ready", "in_flight", "delayed", "dead"]
 
@@ -64,7 +66,7 @@ class MessageResult(TypedDict):
     """One message of a peek. `payload` and `headers` are JSON text."""
 
     msg_id: str
-    payload: bytes
+    payload: bytes | PayloadRef
     priority: int
     deliveries: int
     age_s: float
@@ -83,6 +85,8 @@ class MessageResult(TypedDict):
 class PeekResult(TypedDict):
     messages: list[MessageResult]
     next: str | None
+    #: Set if the search could not check some payloads, because they are on disk. It has the cursor of each message.
+    cursors: NotRequired[list[str]]
 
 
 class FindResult(PeekResult):

@@ -2,12 +2,14 @@
 
 Results are stored under idempotency keys, and so they are part of snapshots. Never rename a field, and keep the order
 in which a handler writes the fields. Ids and receipts are decimal strings. Payloads and headers are JSON text.
+A payload that this node keeps on disk is a reference until `local.loading` replaces it.
 """
 
 from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from mufakat_server.raft.storage.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.command import CommandResult
 
 #: The setting that a full queue has reached.
@@ -49,7 +51,7 @@ class DeliveryResult(TypedDict):
     """One delivered message. A stored result has an empty `payload`, and neither `headers` nor `suspect`."""
 
     msg_id: str
-    payload: bytes
+    payload: bytes | PayloadRef
     receipt: str
     #: Number of deliveries of the message, including this delivery.
     delivery: int
@@ -68,7 +70,7 @@ class DequeueResult(CommandResult, total=False):
     received_ms: int
     due_ms: int
     #: Only for a `Pop`: the payload, and three fields of `DeliveryResult`.
-    item: bytes
+    item: bytes | PayloadRef
     msg_id: str
     delivery: int
     queue: str

@@ -12,6 +12,7 @@ records are then produced lazily while the state machine keeps running.
 | `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
 | `["running", queue, [id...], [time...]]` | the starts of the current deliveries, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
+| `["popped", [[id, fields of Message...]...]]` | see `PoppedPayloads` |
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
@@ -21,26 +22,38 @@ records are then produced lazily while the state machine keeps running.
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
 the end of a list. Trailing fields with default values are omitted, so that older releases can read the record.
 Message groups, deadlines, counts and the order of requeued messages are not written; a restore recomputes them.
+
+From `PAYLOAD_FILES_SINCE` on, a large payload is written as its reference, which is an integer, and a record has the
+messages of only one segment of the message table.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
 
+from mufakat_server.common.wire import pack_large
+from mufakat_server.raft.storage.payload_refs import PayloadRef, ref_of
+from mufakat_server.services.base.replicated.chunks import PackedRecord, Record
+from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
+
 from ..moves.scope import MoveScope
 from .fifo import FrozenFifo
-from .limits import FORGET_EVERY_MS
+from .limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
 from .message_table import MessageTable
 from .messages import NO_DETAILS, Details, Message
-from .restoring import Restorer
+from .restoring import PAYLOAD, Restorer
 from .state import Queue, QueueCounters, QueueSettings
 from .store import QueueStore
 
 #: Maximum number of messages and payload bytes per record, so that building a record takes less than a millisecond.
 MESSAGES_PER_RECORD = 256
 BYTES_PER_RECORD = 256 << 10
+
+#: The records of a segment are kept for the next snapshot if all its payloads are on disk, and if the rows have at
+#: most this average size. Other rows would take much memory twice.
+KEPT_ROW_BYTES_MAX = 200
 
 #: Maximum number of ids in an `order`, `dedup` or `running` record.
 IDS_PER_RECORD = 1024
@@ -57,7 +70,7 @@ DETAILS_ALWAYS = Details.__struct_fields__.index("failure")
 _NO_DETAILS = msgspec.structs.astuple(NO_DETAILS)
 
 
-def records_of(store: QueueStore) -> Iterator[list[Any]]:
+def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     """Copies the state of `store` now, and returns an iterator over the records of that copy."""
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
     if store.has_more_idle:
@@ -79,8 +92,14 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         if queue.move_scope is not None:
             scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
         orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
-    records = chain(_running_records(running), _records(recent, store.messages.copy(), orders))
-    rest = chain(store.schedules.records(), store.moves.records(), scopes)
+    messages = store.messages.copy()
+    has_refs = version >= PAYLOAD_FILES_SINCE
+    rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
+    records: Iterator[Record] = chain(
+        _running_records(running), _dedup_records(recent), rows, _order_records(orders, messages)
+    )
+    popped = _records_with_refs("popped", store.popped.table.copy())
+    rest: Iterator[Record] = chain(store.schedules.records(), store.moves.records(), scopes, popped)
     if any(each.deleted for each in store.sweeps.scopes.values()):
         return chain(heads, store.sweeps.records(), records, rest)
     return chain(heads, records, rest, store.sweeps.records())
@@ -92,17 +111,16 @@ def _running_records(running: list[tuple[str, list[int], list[int]]]) -> Iterato
             yield ["running", name, ids[first : first + IDS_PER_RECORD], times[first : first + IDS_PER_RECORD]]
 
 
-def _records(
-    recent: list[tuple[str, list[tuple[int, int, str]]]],
-    messages: MessageTable,
-    orders: list[tuple[str, int, FrozenFifo]],
-) -> Iterator[list[Any]]:
+def _dedup_records(recent: list[tuple[str, list[tuple[int, int, str]]]]) -> Iterator[list[Any]]:
     for name, taken in recent:
         for first in range(0, len(taken), IDS_PER_RECORD):
             yield ["dedup", name, [[dedup_id, *each] for *each, dedup_id in taken[first : first + IDS_PER_RECORD]]]
+
+
+def _message_records(kind: str, messages: Iterable[tuple[int, Message]]) -> Iterator[list[Any]]:
     batch: list[list[Any]] = []
     batch_bytes = 0
-    for message_id, message in messages.items():
+    for message_id, message in messages:
         fields: list[Any] = [message_id, *msgspec.structs.astuple(message)]
         details, consumer = fields.pop(), fields.pop()
         if consumer is not None or details is not None:
@@ -112,20 +130,36 @@ def _records(
         batch.append(fields)
         batch_bytes += message.content_bytes
         if len(batch) >= MESSAGES_PER_RECORD or batch_bytes >= BYTES_PER_RECORD:
-            yield ["messages", batch]
+            yield [kind, batch]
             batch = []
             batch_bytes = 0
     if batch:
-        yield ["messages", batch]
+        yield [kind, batch]
+
+
+def _records_with_refs(kind: str, table: MessageTable) -> Iterator[PackedRecord]:
+    for messages, encoded in table.segments():
+        if encoded.records is not None:
+            yield from encoded.records
+            continue
+        records, count, is_on_disk = [], 0, True
+        for record in _message_records(kind, messages):
+            for row in record[1]:
+                if type(payload := row[PAYLOAD]) is not PayloadRef:
+                    is_on_disk = False
+                    if len(payload) >= LARGE_PAYLOAD_BYTES:
+                        row[PAYLOAD] = ref_of(payload)
+            count += len(record[1])
+            records.append(PackedRecord(pack_large(record)))
+            yield records[-1]
+        if is_on_disk and sum(map(len, records)) <= count * KEPT_ROW_BYTES_MAX:
+            encoded.records = records
+
+
+def _order_records(orders: list[tuple[str, int, FrozenFifo]], messages: MessageTable) -> Iterator[list[Any]]:
     for name, priority, order in orders:
-        ids: list[int] = []
-        for message_id in order:
-            if message_id in messages:
-                ids.append(message_id)
-                if len(ids) >= IDS_PER_RECORD:
-                    yield ["order", name, priority, ids]
-                    ids = []
-        if ids:
+        existing = messages.existing(order)
+        while ids := list(islice(existing, IDS_PER_RECORD)):
             yield ["order", name, priority, ids]
 
 
@@ -146,6 +180,13 @@ def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[A
     while len(fields) > always and fields[-1] == plain[len(fields) - 1]:
         fields.pop()
     return fields
+
+
+def _with_refs(rows: list[list[Any]]) -> list[list[Any]]:
+    for row in rows:
+        if type(row[PAYLOAD]) is int:
+            row[PAYLOAD] = PayloadRef(row[PAYLOAD])
+    return rows
 
 
 def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
@@ -172,7 +213,10 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                     queue.empty_since_ms = store.time_ms
                     stamped[name] = queue.settings.message_ttl_ms
             case ["messages", batch]:
-                restorer.restore_messages(batch, stamped)
+                restorer.restore_messages(_with_refs(batch), stamped)
+            case ["popped", batch]:
+                for message_id, *fields in _with_refs(batch):
+                    store.popped.add(message_id, Message(*fields))
             case ["dedup", name, taken]:
                 for dedup_id, *fields in taken:
                     store.queues[name].ids.window.add_text(dedup_id, *fields)

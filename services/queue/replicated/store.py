@@ -40,6 +40,7 @@ from .messages import (
     Message,
     new_message,
 )
+from .popped import PoppedPayloads
 from .state import Queue, QueueSettings, labels_bytes
 
 #: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
@@ -54,6 +55,7 @@ class QueueStore:
         #: By name, in order of creation.
         self.queues: dict[str, Queue] = {}
         self.messages = MessageTable()
+        self.popped = PoppedPayloads()
         self.consumers = Consumers()
         self.schedules = Schedules()
         self.moves = Moves()

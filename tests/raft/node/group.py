@@ -82,6 +82,7 @@ class ListMachine:
 
     version = begins = known = FIRST_VERSION
     join = b"+".join
+    payloads = None
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []

@@ -43,7 +43,7 @@ class FakeStorage:
     def seal(self) -> None:
         self.calls.append("seal")
 
-    def save_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+    def save_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes], manifest=()) -> None:
         for _ in chunks:
             pass
         self.calls.append(f"save {meta.index}")

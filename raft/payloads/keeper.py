@@ -1,0 +1,167 @@
+"""Moves the large payloads of a replica to disk with each snapshot, and frees the space of unused payloads.
+
+All methods run on the event loop. Changes of the files run on the snapshot thread, in the order of the requests.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import Protocol
+
+from ..config import NodeConfig
+from ..core.types import Index
+from ..disk import DiskQueue
+from ..node_view import NodeView
+from ..snapshots.yielding import in_slices
+from ..state_machine import PayloadOwner, StateMachine
+from ..storage import DiskFull, payloads
+from ..storage.payload_refs import Payload, in_groups
+from ..storage.payloads import Payloads
+
+#: A snapshot is due if the state has lost a quarter of the manifest's payload bytes, but at least this many.
+UNUSED_BYTES_MIN = 4 << 20
+#: A file number above all real ones.
+_ALL_FILES = 1 << 63
+
+#: Runs a coroutine as a named task of the node.
+StartTask = Callable[[Coroutine[None, None, None], str], asyncio.Task[None]]
+
+
+class PayloadNode(NodeView, Protocol):
+    """The members of `RaftNode` that this package uses."""
+
+    config: NodeConfig
+    disk: DiskQueue
+    is_current: bool
+    is_loading: bool
+
+    @property
+    def machine(self) -> StateMachine: ...
+
+
+class StatePayloads:
+    """The large payloads of a copy of the state. The lists are filled by `complete`, or by `complete_now`."""
+
+    def __init__(self, owner: PayloadOwner | None) -> None:
+        """Copies the state immediately."""
+        self._items: Iterable[Payload | bytes] = () if owner is None else owner.copy()
+        self.manifest: list[bytes] = []
+        #: The payloads whose bytes the state has, by key. The others are on disk.
+        self.in_memory: dict[int, Payload] = {}
+
+    async def complete(self) -> None:
+        async for item in in_slices(self._items):
+            self._add(item)
+
+    def complete_now(self) -> None:
+        """For programs without an event loop."""
+        for item in self._items:
+            self._add(item)
+
+    def _add(self, item: Payload | bytes) -> None:
+        if isinstance(item, Payload):
+            self.in_memory[item.key] = item
+        elif item:
+            self.manifest.append(item)
+
+
+@dataclass(slots=True, eq=False)
+class Hold:
+    """Keeps the files up to `number` from being deleted or compacted."""
+
+    number: int = _ALL_FILES
+
+
+class PayloadKeeper:
+    def __init__(self, node: PayloadNode, files: Payloads, start: StartTask) -> None:
+        self._node = node
+        self._files = files
+        self._start = start
+        self._holds: set[Hold] = set()
+        #: The index of the newest snapshot for which this node has begun to copy a leader's payloads.
+        self._incoming_index: Index = 0
+        #: True if some file may have become unnecessary since `maybe_free` last started.
+        self._has_garbage = True
+        self._freeing: asyncio.Task[None] | None = None
+
+    async def write(self, copied: StatePayloads) -> None:
+        """Durably writes the payloads that are only in memory. Raises like `DiskQueue.save_snapshot`."""
+        pending = iter(copied.in_memory.values())
+        for group in in_groups(((key, ref) for key, ref, _ in copied.in_memory.values()), payloads.FILE_BYTES):
+            await self._node.disk.run_aside(partial(self._files.add, [*islice(pending, len(group))]))
+
+    async def on_saved(self, index: Index, copied: StatePayloads) -> None:
+        """Frees the memory of the payloads of a snapshot that is durably in effect."""
+        if not copied.manifest and not self._files.last_number:
+            return
+        await self._node.disk.run_aside(partial(self._files.use, index, copied.manifest))
+        self._has_garbage = True
+        async for key, ref, _ in in_slices(copied.in_memory.values()):
+            owner = self._node.machine.payloads
+            if owner is None or self._files.index != index:
+                return  # A snapshot from the leader has replaced this one.
+            owner.release(key, ref)
+
+    def expect(self, index: Index) -> None:
+        """Keeps all files until this node has committed `index`, because a leader's snapshot may need them."""
+        self._incoming_index = max(self._incoming_index, index)
+        self._has_garbage = True
+
+    @contextmanager
+    def hold(self) -> Iterator[Hold]:
+        """Keeps all files during the block. Call `limit` once it is known which payloads are needed."""
+        hold = Hold()
+        self._holds.add(hold)
+        try:
+            yield hold
+        finally:
+            self._holds.remove(hold)
+            self._has_garbage = True
+
+    async def limit(self, hold: Hold) -> None:
+        """Limits a hold to the files that exist now, so that a long hold does not keep all later payloads too."""
+        # Ask the thread, because a compaction may be moving needed payloads to a new file.
+        hold.number = self._files.last_number and await self._node.disk.run_aside(lambda: self._files.last_number)
+
+    @property
+    def wants_snapshot(self) -> bool:
+        """True if a snapshot would free much disk space or memory."""
+        owner, listed = self._node.machine.payloads, self._files.used_bytes
+        if owner is None:
+            return False
+        change = owner.large_bytes - listed
+        return -change >= max(UNUSED_BYTES_MIN, listed // 4) or change >= self._node.config.snapshot_bytes
+
+    def maybe_free(self) -> None:
+        """Starts to free disk space, if there may be any to free. Do not call it while a snapshot is being taken."""
+        if not self._has_garbage or not self._files.last_number or not self._may_free():
+            return
+        self._has_garbage = False
+        if self._freeing is not None:
+            self._freeing.cancel()
+        # Queue this now, before the next snapshot adds files that no manifest lists yet.
+        settled = self._node.disk.run_aside(self._files.settle)
+        self._freeing = self._start(self._free(settled), "free payload files")
+
+    def _may_free(self) -> bool:
+        # A node that has just started may have the files of an interrupted copy, which the leader will resume.
+        node, log = self._node, self._node.core.log
+        return node.is_current and self._incoming_index <= log.commit_index and self._is_manifest_current()
+
+    def _is_manifest_current(self) -> bool:
+        return self._files.index == self._node.core.log.snapshot.index
+
+    async def _free(self, settled: asyncio.Future[None]) -> None:
+        disk = self._node.disk
+        await settled
+        # A message may have been removed before the snapshot, while the read of its payload is still queued.
+        await disk.run_read(lambda: None)
+        with suppress(DiskFull):  # The next snapshot tries again.
+            while self._may_free():
+                held_number = max([hold.number for hold in self._holds], default=0)
+                if not await disk.run_aside(partial(self._files.free, held_number)):
+                    return
+            self._has_garbage = True

@@ -1,0 +1,150 @@
+"""Reads payloads for clients and for peers, and replaces damaged payloads with the copies of other nodes.
+
+Every payload is checked against its reference, whether it comes from this node's disk or from a peer.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from mufakat_server.common.telemetry.logs import get_logger
+
+from ..core.types import NodeId
+from ..disk import DiskClosed
+from ..errors import Stopping
+from ..peer_messages import FETCH_BYTES_MAX, Transport
+from ..snapshots.yielding import in_slices
+from ..storage import DiskFull, payloads
+from ..storage.payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
+from ..storage.payloads import Payloads
+from .keeper import PayloadNode, StartTask
+
+#: Pause between two attempts to restore the damaged payloads.
+RESTORE_PAUSE_SECONDS = 5.0
+#: While a client waits, a peer gets this long to supply payloads before the next peer is asked.
+CLIENT_FETCH_SECONDS = 2.0
+
+logger = get_logger("raft.payloads")
+
+
+class PayloadReader:
+    def __init__(self, node: PayloadNode, files: Payloads, transport: Transport, start: StartTask) -> None:
+        self._node = node
+        self.files = files
+        self._transport = transport
+        self._start = start
+        self._restoring: asyncio.Task[None] | None = None
+        self._lock = asyncio.Lock()
+        self._damaged = 0
+        #: Number of damaged payloads that were restored since the node started.
+        self.restored = 0
+        #: True if the manifest lists a damaged payload that the state no longer has. A transfer would wait for it.
+        self.wants_snapshot = False
+
+    @property
+    def damaged(self) -> int:
+        """Number of payloads that the state needs, and that are known to be damaged or missing on this node."""
+        return self._damaged if self.files.damaged else 0
+
+    async def read(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        """Returns the payloads by key, from this node's files or else from a peer. Omits those that no node supplies.
+
+        Raises:
+            Stopping: the node's disk is closed.
+        """
+        found = await self._read_files(listed)
+        if len(found) < len(listed):
+            unread = [each for each in listed if each[0] not in found]
+            found |= await self._fetch(unread, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
+        return found
+
+    async def serve(self, listed: Sequence[Listed]) -> list[bytes | None]:
+        """Returns the payloads for a peer, and None for each that this node lacks. Raises like `read`."""
+        owner, found = self._node.machine.payloads, {}
+        for key, _ in listed:
+            if owner is not None and type(data := owner.get(key)) is bytes:
+                found[key] = data
+        found |= await self._read_files([each for each in listed if each[0] not in found])
+        return [found.get(key) for key, _ in listed]
+
+    async def _read_files(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        disk = self._node.disk
+        try:
+            found = await disk.run_read(partial(self.files.read, listed))
+        except (DiskClosed, OSError):
+            raise self._node.closed or Stopping("this node is stopping; use another node") from None
+        if len(found) < len(listed):
+            self._start(self._record([each for each in listed if each[0] not in found]), "check payloads")
+        return found
+
+    async def _record(self, unread: Sequence[Listed]) -> None:
+        await self._node.disk.run_aside(partial(self.files.check, unread))
+
+    async def _fetch(
+        self, listed: Iterable[Listed], peers: Iterable[NodeId], timeout_s: float | None = None
+    ) -> dict[int, bytes]:
+        """Asks the peers in order. Returns the payloads by key, and omits those that no peer supplies."""
+        found: dict[int, bytes] = {}
+        wanted = list(listed)
+        for peer in peers:
+            with suppress(ConnectionError, TimeoutError):
+                for group in in_groups(wanted, FETCH_BYTES_MAX):
+                    async with asyncio.timeout(timeout_s):
+                        answers = await self._transport.fetch_payloads(peer, group)
+                    for (key, ref), data in zip(group, answers, strict=False):
+                        if data is not None and ref_of(data) == ref:
+                            found[key] = data
+            wanted = [each for each in wanted if each[0] not in found]
+        return found
+
+    async def obtain(self, listed: Sequence[Listed], peers: Iterable[NodeId]) -> int:
+        """Fetches payloads and durably writes them to one file. Returns their number. Raises like `Payloads.add`."""
+        found = await self._fetch(listed, peers)
+        fetched = [Payload(key, ref, found[key]) for key, ref in listed if key in found]
+        await self._node.disk.run_aside(partial(self.files.add, fetched))
+        return len(fetched)
+
+    # Damage
+
+    async def check_all(self) -> AsyncIterator[float]:
+        """Reads all used payloads to find damaged ones. Yields the fraction that is done. Raises DiskClosed."""
+        done, total = 0, self.files.used_bytes
+        for group in in_groups(listed_in_all(self.files.manifest), payloads.FILE_BYTES):
+            await self._record(group)
+            done += bytes_of(group)
+            yield min(1.0, done / max(1, total))
+
+    def maybe_restore(self) -> None:
+        """Starts an attempt to restore the damaged payloads, unless there are none or an attempt was recent."""
+        # While the log is replayed, the state still has messages that later entries remove.
+        if self.files.damaged and not self._node.is_loading and (self._restoring is None or self._restoring.done()):
+            self._restoring = self._start(self._restore_and_pause(), "restore payloads")
+
+    async def _restore_and_pause(self) -> None:
+        await self.restore()
+        await asyncio.sleep(RESTORE_PAUSE_SECONDS)
+
+    async def restore(self) -> None:
+        """Replaces the damaged payloads with the copies of peers, and updates `damaged`. Raises DiskClosed."""
+        async with self._lock:
+            node, before, restored = self._node, self._damaged, self.restored
+            needed = await self._needed()
+            if len(needed) > before:
+                logger.error("payloads are damaged", group=node.group, count=len(needed), first_key=needed[0][0])
+            with suppress(DiskFull):
+                for group in in_groups(needed, payloads.FILE_BYTES):
+                    # The cause may have been temporary, such as a lack of file descriptors.
+                    intact = await node.disk.run_aside(partial(self.files.check, group))
+                    wanted = [each for each in group if each[0] not in intact]
+                    self.restored += await self.obtain(wanted, node.connected_peers())
+            await self._needed()
+            if self.restored > restored:
+                logger.warning("payloads were restored from peers", group=node.group, count=self.restored - restored)
+
+    async def _needed(self) -> list[Listed]:
+        """Returns the damaged payloads that the state still has, and updates `damaged` and `wants_snapshot`."""
+        damaged, owner = self.files.damaged.copy(), self._node.machine.payloads
+        needed = [each async for each in in_slices(damaged.items()) if owner and owner.get(each[0]) is not None]
+        self._damaged, self.wants_snapshot = len(needed), len(needed) < len(damaged)
+        return needed

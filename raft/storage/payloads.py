@@ -1,0 +1,224 @@
+"""Finds, adds and deletes the payload files of one data directory (see `raft/payloads/DESIGN.md`).
+
+A payload is *used* if the manifest of the newest snapshot lists it. A file is *settled* once it is certain that its
+other payloads are not about to be listed. Only settled files are deleted or compacted.
+
+One thread at a time may change this object. `read` may run concurrently on another thread.
+"""
+
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+
+from ..core.types import Index
+from .errors import CorruptPayloads, UnknownFormat
+from .files import Files
+from .payload_file import PayloadFile, number_of, open_payload_file, write_payload_file
+from .payload_refs import LENGTH_SHIFT, Listed, Manifest, Payload, listed_in_all
+
+#: The payloads of a new file have at most this many bytes, unless it has only one payload.
+FILE_BYTES = 16 << 20
+#: A file with fewer used bytes is *small*. Small files are merged if there are more than `SMALL_FILES_MAX`.
+SMALL_FILE_BYTES = 1 << 20
+SMALL_FILES_MAX = 32
+#: Keys that differ only in this many low bits share an entry of the index.
+BUCKET_BITS = 10
+
+Place = tuple[PayloadFile, int]
+
+
+class Payloads:
+    def __init__(self, files: Files, directory: Path) -> None:
+        """Reads the index of each payload file. Changes nothing on disk."""
+        self._files = files
+        self._directory = directory
+        #: By number, ascending.
+        self._by_number: dict[int, PayloadFile] = {}
+        #: The files with a key in each bucket, newest first. `read` needs no lock, because the tuples are replaced.
+        self._by_bucket: dict[int, tuple[PayloadFile, ...]] = {}
+        #: Files whose index is damaged. They are kept for inspection while any payload is damaged.
+        self._unreadable: list[Path] = []
+        self._settled_number = 0
+        #: The highest number that a file has had since the directory was opened.
+        self.last_number = 0
+        #: The manifest of the snapshot at `index`.
+        self.manifest: Manifest = ()
+        self.index: Index = 0
+        #: The total length of the used payloads, and the total size of the files.
+        self.used_bytes = self.file_bytes = 0
+        #: Key -> reference of each used payload that is known to be missing or damaged.
+        self.damaged: dict[int, int] = {}
+        for name in files.names(directory):
+            if (number := number_of(name)) is not None:
+                self.last_number = number
+                try:
+                    self._enter(open_payload_file(files, directory / name, number))
+                except PermissionError:
+                    raise
+                except (CorruptPayloads, UnknownFormat, OSError):
+                    # A newer release would also have written a newer snapshot. So an unknown format is damage.
+                    self._unreadable.append(directory / name)
+
+    def find(self, key: int, ref: int) -> Place | None:
+        """Returns the newest file that contains the payload and the position in it, or None."""
+        for file in self._by_bucket.get(key >> BUCKET_BITS, ()):
+            if (position := file.position_of(key, ref)) is not None:
+                return file, position
+        return None
+
+    def lacking(self, listed: Iterable[Listed]) -> list[Listed]:
+        """Returns the payloads that no file contains, or that are known to be damaged."""
+        return [(key, ref) for key, ref in listed if key in self.damaged or self.find(key, ref) is None]
+
+    def read(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        """Returns the payloads by key. Omits those that are missing, damaged or cannot be read now."""
+        found = self._read_once(listed)
+        if len(found) < len(listed):
+            # A compaction may have moved a payload and deleted its file during the first attempt.
+            found |= self._read_once([each for each in listed if each[0] not in found])
+        return found
+
+    def _read_once(self, listed: Iterable[Listed]) -> dict[int, bytes]:
+        wanted: dict[PayloadFile, list[int]] = {}
+        for key, ref in listed:
+            if (place := self.find(key, ref)) is not None:
+                wanted.setdefault(place[0], []).append(place[1])
+        found = {}
+        for file, positions in wanted.items():
+            positions.sort()
+            with suppress(OSError), closing(self._files.open_readonly(file.path)) as opened:
+                for position, data in zip(positions, file.read(opened, positions), strict=True):
+                    if data is not None:
+                        found[file.keys[position]] = data
+        return found
+
+    def check(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        """Works like `read`, and updates `damaged`."""
+        found = self._read_once(listed)
+        for key, ref in listed:
+            if key in found:
+                self.damaged.pop(key, None)
+            elif self._is_used(key, ref):
+                self.damaged[key] = ref
+        return found
+
+    def add(self, payloads: Iterable[Payload]) -> None:
+        """Durably writes the payloads to one new file, except those that are safe on disk already.
+
+        Raises:
+            DiskFull: nothing was written.
+            OSError: the disk has failed and must not be used any more.
+        """
+        self._write([each for each in payloads if not self._is_safe(each.key, each.ref)])
+
+    def use(self, index: Index, manifest: Manifest) -> None:
+        """Records that the snapshot at `index` is durably in effect. Ignores a snapshot that is outdated."""
+        if index <= self.index:
+            return
+        before, after = set(self.manifest), set(manifest)
+        damaged, used_bytes = self.damaged.copy(), self.used_bytes
+        for key, ref in listed_in_all(page for page in self.manifest if page not in after):
+            self._set_used(key, ref, False)
+            damaged.pop(key, None)
+            used_bytes -= ref >> LENGTH_SHIFT
+        for key, ref in listed_in_all(page for page in manifest if page not in before):
+            if not self._set_used(key, ref, True) or key in self.damaged:
+                damaged[key] = ref
+            used_bytes += ref >> LENGTH_SHIFT
+        self.index, self.manifest, self.damaged, self.used_bytes = index, manifest, damaged, used_bytes
+
+    def settle(self) -> None:
+        """Declares that no snapshot in progress needs an unused payload of the existing files."""
+        self._settled_number = self.last_number
+
+    def free(self, held_number: int) -> bool:
+        """Deletes the unused files, and compacts some files into one. Leaves the files up to `held_number` alone.
+        Returns True if another call may free more. Raises like `add`."""
+        files = [file for number, file in self._by_number.items() if held_number < number <= self._settled_number]
+        self._delete([file for file in files if not file.used_bytes])
+        while self._unreadable and not self.damaged:
+            self._remove(self._unreadable.pop())
+        spared = {place[0] for place in map(self.find, self.damaged, self.damaged.values()) if place is not None}
+        chosen = _to_compact([file for file in files if file.used_bytes and file not in spared])
+        listed = [each for file in chosen for each in file.listed_used()]
+        found = self.check(listed)
+        self._write([Payload(key, ref, found[key]) for key, ref in listed if key in found])
+        self._delete([file for file in chosen if not file.used_bytes])
+        return bool(chosen)
+
+    def _is_used(self, key: int, ref: int) -> bool:
+        place = self.find(key, ref)
+        return place is not None and bool(place[0].used[place[1]])
+
+    def _is_safe(self, key: int, ref: int) -> bool:
+        """Returns True if the payload is intact as far as is known, and `free` cannot delete it now."""
+        place = self.find(key, ref)
+        if place is None or key in self.damaged:
+            return False
+        return place[0].number > self._settled_number or bool(place[0].used[place[1]])
+
+    def _set_used(self, key: int, ref: int, is_used: bool) -> bool:
+        """Returns False if no file contains the payload."""
+        place = self.find(key, ref)
+        if place is not None:
+            place[0].set_used(place[1], is_used)
+        return place is not None
+
+    def _write(self, payloads: Sequence[Payload]) -> None:
+        if not payloads:
+            return
+        self.last_number += 1
+        file = write_payload_file(self._files, self._directory, self.last_number, payloads)
+        for position, (key, ref) in enumerate(file.listed()):
+            older = self.find(key, ref)
+            if self.damaged.pop(key, None) is not None or (older is not None and older[0].used[older[1]]):
+                file.set_used(position, True)
+            if older is not None:
+                older[0].set_used(older[1], False)
+        self._enter(file)
+
+    def _enter(self, file: PayloadFile) -> None:
+        self._by_number[file.number] = file
+        self.file_bytes += file.size
+        for bucket in _buckets(file):
+            self._by_bucket[bucket] = (file, *self._by_bucket.get(bucket, ()))
+
+    def _delete(self, files: Iterable[PayloadFile]) -> None:
+        for file in files:
+            del self._by_number[file.number]
+            self.file_bytes -= file.size
+            for bucket in _buckets(file):
+                if others := tuple(each for each in self._by_bucket[bucket] if each is not file):
+                    self._by_bucket[bucket] = others
+                else:
+                    del self._by_bucket[bucket]
+            self._remove(file.path)
+
+    def _remove(self, path: Path) -> None:
+        # The directory needs no sync. A file that returns after a power loss is unused, and is deleted again.
+        with suppress(FileNotFoundError):
+            self._files.remove(path)
+
+
+def _buckets(file: PayloadFile) -> set[int]:
+    return {key >> BUCKET_BITS for key in file.keys}
+
+
+def _to_compact(files: Sequence[PayloadFile]) -> list[PayloadFile]:
+    """Returns the files whose used payloads should form one new file, or none."""
+    if sum([file.unused_bytes for file in files]) > sum([file.used_bytes for file in files]) // 2 + FILE_BYTES:
+        # At least one file is a third empty. So a compaction writes at most two bytes for each byte that it frees.
+        candidates = [file for file in files if 2 * file.unused_bytes >= file.used_bytes]
+        candidates.sort(key=lambda file: file.used_bytes / file.size)
+    else:
+        candidates = [file for file in files if file.used_bytes < SMALL_FILE_BYTES]
+        if len(candidates) <= SMALL_FILES_MAX:
+            return []
+    chosen: list[PayloadFile] = []
+    size = 0
+    for file in candidates:
+        size += file.used_bytes
+        if chosen and size > FILE_BYTES:
+            break
+        chosen.append(file)
+    return chosen

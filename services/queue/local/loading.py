@@ -1,0 +1,116 @@
+"""Loads the payloads that this node keeps on disk, for deliveries and peeks (`raft/payloads/DESIGN.md`).
+
+The results of the state machine contain a `PayloadRef` for each such payload. No reference may reach a client.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.system.runtime import Background
+from mufakat_server.raft.storage.payload_refs import Listed, PayloadRef
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.replicated.replica import Replica
+
+from ..replicated.limits import DELIVERY_BYTES_MAX
+from ..replicated.machine import QueueMachine
+from ..replicated.query_results import MessageResult
+from ..replicated.results import DeliveryResult
+
+#: Besides the messages that a request needs, it reads up to this many later messages and bytes of their queue.
+AHEAD_MAX = 256
+AHEAD_BYTES_MAX = 1 << 20
+#: Maximum length of the payloads that were read ahead, for all queues. The oldest are dropped first.
+CACHE_BYTES_MAX = 16 << 20
+
+
+class PayloadLoader:
+    def __init__(self, node: Replica[QueueMachine], background: Background) -> None:
+        self._node = node
+        self._background = background
+        #: The payloads that were read ahead, by message id, oldest first.
+        self._cache: dict[int, bytes] = {}
+        self._cache_bytes = 0
+        #: The running read of each queue. Concurrent consumers share it.
+        self._reading: dict[str, asyncio.Task[list[int]]] = {}
+
+    async def read_ahead(self, queue: str, count: int) -> list[int]:
+        """Loads the payloads of the next `count` ready messages. Returns the ids of those that no node supplies.
+
+        Other requests may take these messages first, so `load` may still have to read.
+        """
+        needed = self._uncached(queue, count, DELIVERY_BYTES_MAX)
+        if not needed:
+            return []
+        task = self._reading.get(queue)
+        if task is None:
+            bytes_max = min(DELIVERY_BYTES_MAX, count * len(PayloadRef(needed[0][1]))) + AHEAD_BYTES_MAX
+            listed = {*needed, *self._uncached(queue, count + AHEAD_MAX, bytes_max)}
+            task = self._reading[queue] = self._background.start("read payloads", self._fill(sorted(listed)))
+            task.add_done_callback(partial(self._on_read, queue))
+        unreadable = await asyncio.shield(task)
+        return [message_id for message_id, _ in needed if message_id in unreadable]
+
+    async def load(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        """Returns payloads by message id. Omits those that no node supplies. Raises Stopping."""
+        found = {key: self._uncache(key) for key, _ in listed if key in self._cache}
+        if len(found) < len(listed):
+            found |= await self._node.payloads.read([each for each in listed if each[0] not in found])
+        return found
+
+    async def complete(self, messages: Sequence[DeliveryResult | MessageResult]) -> list[int]:
+        """Replaces the references in the messages with the payloads. Returns the ids for which that failed."""
+        stored = {int(each["msg_id"]): each for each in messages if type(each["payload"]) is PayloadRef}
+        found = await self.load([(key, int(each["payload"])) for key, each in stored.items()])
+        for key, payload in found.items():
+            stored[key]["payload"] = payload
+        return [key for key in stored if key not in found]
+
+    def _uncached(self, name: str, count: int, bytes_max: int) -> list[Listed]:
+        """Returns the payloads that must be read for the next ready messages, up to `count` and `bytes_max`."""
+        messages, listed, size = self._node.machine.inner.store.messages, [], 0
+        for message_id in islice(self._upcoming(name), count):
+            if (message := messages.get(message_id)) is None:
+                continue
+            if isinstance(message.payload, PayloadRef) and message_id not in self._cache:
+                listed.append((message_id, int(message.payload)))
+            size += len(message.payload)
+            if size >= bytes_max:
+                break
+        return listed
+
+    def _upcoming(self, name: str) -> Iterator[int]:
+        queue = self._node.machine.inner.store.queues.get(name)
+        lanes = () if queue is None or queue.settings.paused else queue.lanes
+        return chain.from_iterable(chain(lane.returned, lane.fresh) for lane in lanes)
+
+    async def _fill(self, listed: list[Listed]) -> list[int]:
+        found = await self._node.payloads.read(listed)
+        for key, payload in found.items():
+            if key not in self._cache:
+                self._cache[key] = payload
+                self._cache_bytes += len(payload)
+        while self._cache_bytes > CACHE_BYTES_MAX:
+            self._uncache(next(iter(self._cache)))
+        return [key for key, _ in listed if key not in found]
+
+    def _on_read(self, queue: str, task: asyncio.Task[list[int]]) -> None:
+        del self._reading[queue]
+        # Retrieve the error, because all requests that waited for the task may have been cancelled.
+        if not task.cancelled():
+            task.exception()
+
+    def _uncache(self, key: int) -> bytes:
+        payload = self._cache.pop(key)
+        self._cache_bytes -= len(payload)
+        return payload
+
+
+def unreadable_error(message_id: int, outcome: str) -> ApiError:
+    return refused(
+        "storage_failed",
+        f"The payload of message {message_id} is damaged on this node, and no other node has supplied it. {outcome} "
+        "Start all nodes and run `mufakat doctor`. To give the message up, remove it with /queue/cancel.",
+    )

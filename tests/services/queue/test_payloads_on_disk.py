@@ -1,0 +1,259 @@
+"""Tests a backlog whose payloads are on disk, through the API of simulated nodes."""
+
+from contextlib import closing, contextmanager
+from pathlib import Path
+from unittest.mock import patch
+
+import aiohttp
+import pytest
+
+from mufakat_server.raft.payloads import keeper
+from mufakat_server.raft.storage import payloads
+from mufakat_server.raft.storage.backup import backup_payloads, verify_backup
+from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.services.simulation.world import mufakat_world
+
+pytestmark = pytest.mark.long
+
+SETTINGS = {"MUFAKAT_SNAPSHOT_BYTES": "50000", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
+FILE_BYTES = 20_000
+
+
+def text(number):
+    return f"<{number:06}>" * 125
+
+
+class Backlog:
+    def __init__(self, world):
+        self.world = world
+        self.sent = 0
+
+    def ask(self, path, body=None, *, at="n1", key=None):
+        async def request():
+            async with aiohttp.ClientSession(headers={} if key is None else {"Idempotency-Key": key}) as session:
+                method = "GET" if body is None else "POST"
+                response = await session.request(method, self.world.url(at) + path, json=body)
+                if response.content_type != "application/json":
+                    return await response.read()
+                return {"code": response.status, **await response.json()}
+
+        return self.world.run(request())
+
+    def fill(self, count, at="n1", fields=lambda number: {}):
+        for first in range(self.sent, self.sent + count, 20):
+            messages = [{"payload": text(each), **fields(each)} for each in range(first, first + 20)]
+            assert self.ask("/queue/enq_batch", {"queue": "q", "messages": messages}, at=at)["code"] == 200
+        self.sent += count
+        self.world.sleep(1)
+
+    def drain(self, at="n1"):
+        received = []
+        while messages := self.ask("/queue/deq", {"queue": "q", "max": 50}, at=at)["messages"]:
+            received += [each["payload"] for each in messages]
+            acks = [{"msg_id": each["msg_id"], "receipt": each["receipt"]} for each in messages]
+            assert self.ask("/queue/ack_batch", {"messages": acks}, at=at)["code"] == 200
+        return received
+
+    def replica(self, name):
+        return self.world.nodes[name].context.nodes["queue"]
+
+    def on_disk(self, name):
+        messages = self.replica(name).machine.inner.store.messages
+        return [key for key, message in messages.items() if type(message.payload) is PayloadRef]
+
+    def files(self, name):
+        """Returns the file system of a running node, and the paths of its payload files."""
+        context = self.world.nodes[name].context
+        files, directory = context.environment.files, Path(context.settings.data_dir) / "queue"
+        return files, [directory / each for each in files.names(directory) if each.endswith(".payloads")]
+
+    def damage(self, name, message_id):
+        ref = self.replica(name).machine.payloads.get(message_id)
+        path = self.replica(name).payloads.files.find(message_id, ref)[0].path
+        with closing(self.files(name)[0].open(path)) as file:
+            file.write(file.read(0, file.size()).index(text(message_id - 1).encode()), b"?")
+            file.sync()
+
+    def hashes(self):
+        self.world.sleep(1)
+        return {self.ask("/admin/hash?group=queue", at=name)["hash"] for name in self.world.nodes}
+
+    def follower(self):
+        return next(name for name in reversed(self.world.nodes) if name != self.world.leader("queue").name)
+
+
+@contextmanager
+def backlog_of(count, nodes=3, **settings):
+    with (
+        patch.object(payloads, "FILE_BYTES", FILE_BYTES),
+        patch.object(payloads, "SMALL_FILE_BYTES", FILE_BYTES // 16),
+        patch.object(keeper, "UNUSED_BYTES_MIN", 5_000),
+        mufakat_world(seed=1, nodes=nodes, groups=("queue",), settings=SETTINGS | settings) as world,
+    ):
+        world.until_all_serve()
+        backlog = Backlog(world)
+        world.until(lambda: all(backlog.replica(name).machine.payloads for name in world.nodes), 30, "log version 14")
+        backlog.fill(count)
+        yield backlog
+        assert world.failures == []
+
+
+@pytest.fixture
+def backlog():
+    with backlog_of(300) as backlog:
+        yield backlog
+
+
+def test_a_backlog_leaves_memory_survives_a_power_loss_and_frees_its_files(backlog):
+    world = backlog.world
+    assert all(len(backlog.on_disk(name)) >= 240 for name in world.nodes)
+    for node in world.nodes.values():
+        node.power_off()
+    world.heal()
+    world.until_all_serve()
+
+    assert backlog.drain() == [*map(text, range(300))]
+
+    world.sleep(2)
+    assert [backlog.files(name)[1] for name in world.nodes] == [[], [], []]
+
+
+def test_the_hash_does_not_depend_on_where_a_node_keeps_the_payloads(backlog):
+    with patch.object(backlog.replica("n2").snapshotter, "taking", True):
+        backlog.fill(100)
+        assert backlog.ask("/queue/pop", {"queue": "q"}, key="k")["item"] == text(0)
+
+        assert len(backlog.on_disk("n1")) > len(backlog.on_disk("n2"))
+        assert len(backlog.hashes()) == 1
+
+
+def test_space_returns_although_some_delayed_messages_remain():
+    with backlog_of(0) as backlog:
+        backlog.fill(1000, fields=lambda number: {} if number % 19 else {"delay": 600})
+        backlog.drain()
+        backlog.world.sleep(2)
+
+        remaining = range(0, 1000, 19)
+        assert backlog.replica("n1").payloads.files.file_bytes < 2 * 1000 * len(remaining) + FILE_BYTES
+        backlog.world.sleep(600)
+        assert backlog.drain() == [*map(text, remaining)]
+
+
+def test_peek_search_and_dead_letters_show_payloads_from_disk(backlog):
+    assert backlog.ask("/queue/peek?queue=q&msg_id=7")["messages"][0]["payload"] == text(6)
+    found, after = [], ""
+    while after is not None:
+        page = backlog.ask(f"/queue/peek?queue=q&contains=7%3E&limit=4{after and '&after='}{after}")
+        assert len(page["messages"]) <= 4
+        found, after = found + [each["payload"] for each in page["messages"]], page["next"]
+    assert found == [*map(text, range(7, 300, 10))]
+
+    first = backlog.ask("/queue/deq", {"queue": "q"})
+    backlog.ask("/queue/reject", {"msg_id": first["msg_id"], "receipt": first["receipt"]})
+
+    assert [each["payload"] for each in backlog.ask("/queue/peek?queue=q&state=dead")["messages"]] == [text(0)]
+
+
+def test_retries_get_their_payloads_after_later_snapshots_until_the_key_expires(backlog):
+    popped = backlog.ask("/queue/pop", {"queue": "q"}, key="pop")
+    delivered = backlog.ask("/queue/deq", {"queue": "q", "visibility": 1000}, key="deq")
+    backlog.drain()
+    backlog.world.nodes["n2"].kill()
+    backlog.world.heal()
+    backlog.world.until_all_serve()
+
+    again = backlog.ask("/queue/pop", {"queue": "q"}, key="pop", at="n2")
+    assert (popped["item"], again["item"], again["replayed"]) == (text(0), text(0), True)
+    again = backlog.ask("/queue/deq", {"queue": "q", "visibility": 1000}, key="deq", at="n2")
+    assert (delivered["payload"], again["payload"], again["replayed"]) == (text(1), text(1), True)
+
+    backlog.world.sleep(605)
+    assert backlog.replica("n2").machine.payloads.get(1) is None
+
+
+def test_a_lagging_follower_fetches_only_the_payloads_that_it_lacks(backlog):
+    name = backlog.follower()
+    before = set(backlog.files(name)[1])
+    backlog.world.nodes[name].kill()
+    backlog.fill(200)
+    backlog.world.heal()
+    backlog.world.until_all_serve()
+
+    replica = backlog.replica(name)
+    assert replica.snapshotter.installed == 1
+    assert before < set(backlog.files(name)[1])
+    assert replica.payloads.files.file_bytes < 1.05 * replica.payloads.files.used_bytes
+    assert len(backlog.hashes()) == 1
+    assert backlog.drain(at=name) == [*map(text, range(500))]
+
+
+def test_a_follower_installs_no_snapshot_while_a_payload_is_lost_and_recovers_once_it_is_cancelled(backlog):
+    name = backlog.follower()
+    backlog.world.nodes[name].kill()
+    backlog.fill(200)
+    for other in set(backlog.world.nodes) - {name}:
+        backlog.damage(other, 400)
+    backlog.world.heal()
+    backlog.world.sleep(10)
+
+    assert backlog.replica(name).snapshotter.installed == 0
+    assert "1 payloads of the leader's snapshot are missing" in backlog.replica(name).status().not_ready_reason
+
+    assert backlog.ask("/queue/cancel", {"msg_id": "400"})["code"] == 200
+    backlog.world.until_all_serve()
+    assert backlog.drain(at=name) == [text(each) for each in range(500) if each != 399]
+
+
+def test_a_damaged_payload_is_delivered_from_a_peer_and_restored(backlog):
+    backlog.damage("n1", 1)
+    backlog.damage("n1", 200)
+
+    assert backlog.ask("/queue/pop", {"queue": "q"})["item"] == text(0)
+    assert backlog.ask("/queue/peek?queue=q&msg_id=200")["messages"][0]["payload"] == text(199)
+
+    reader = backlog.replica("n1").payloads
+    backlog.world.until(lambda: reader.restored, 10, "the payload is restored")
+    ref = backlog.replica("n1").machine.payloads.get(200)
+    assert reader.files.read([(200, ref)]) == {200: f'"{text(199)}"'.encode()}
+
+
+def test_a_node_that_starts_without_its_payload_files_restores_them(backlog):
+    files, paths = backlog.files("n2")
+    count = len(backlog.on_disk("n2"))
+    for path in paths:
+        files.remove(path)
+    backlog.world.nodes["n2"].kill()
+    backlog.world.heal()
+    backlog.world.until_all_serve()
+
+    reader = backlog.replica("n2").payloads
+    backlog.world.until(lambda: reader.restored == count, 20, "the payloads are restored")
+    assert (reader.damaged, reader.files.damaged) == (0, {})
+
+
+def test_a_payload_that_no_node_has_is_neither_delivered_nor_dropped_and_blocks_no_consumer():
+    with backlog_of(100, nodes=1) as backlog:
+        backlog.ask("/queue/config", {"queue": "q", "max_deliveries": 1})
+        backlog.damage("n1", 3)
+
+        for path, body in (("/queue/pop", {}), ("/queue/deq", {"max": 5})):
+            refused = backlog.ask(path, {"queue": "q", **body})
+            assert (refused["code"], refused["reason"]) == (503, "storage_failed")
+            assert "message 3 " in refused["detail"]
+        backlog.world.sleep(1)
+
+        assert backlog.drain() == [text(each) for each in range(100) if each != 2]
+        backlog.world.sleep(40)
+        stats = backlog.ask("/queue/stats?queue=q")
+        assert (stats["ready"], stats["dead"], backlog.replica("n1").payloads.damaged) == (1, 0, 1)
+
+
+def test_a_backup_contains_the_payloads_from_disk_and_from_memory(backlog, tmp_path):
+    backlog.fill(20)
+    assert 0 < len(backlog.on_disk("n1")) < 320
+    path = tmp_path / "queue.backup"
+
+    path.write_bytes(backlog.ask("/admin/backup?group=queue"))
+
+    verify_backup(path)
+    assert [each.data for each in backup_payloads(path)] == [f'"{text(each)}"'.encode() for each in range(320)]
