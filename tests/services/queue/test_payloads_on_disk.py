@@ -199,7 +199,7 @@ def test_a_follower_installs_no_snapshot_while_a_payload_is_lost_and_recovers_on
     assert backlog.replica(name).snapshotter.installed == 0
     assert "1 payloads of the leader's snapshot are missing" in backlog.replica(name).status().not_ready_reason
 
-    assert backlog.ask("/queue/cancel", {"msg_id": "400"})["code"] == 200
+    assert backlog.ask("/queue/cancel", {"msg_ids": ["400"]})["code"] == 200
     backlog.world.until_all_serve()
     assert backlog.drain(at=name) == [text(each) for each in range(500) if each != 399]
 
