@@ -1,16 +1,21 @@
 """Tests a backlog whose payloads are on disk, through the API of simulated nodes."""
 
+import asyncio
+import json
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import aiohttp
 import pytest
 
 from mufakat_server.raft.payloads import keeper
+from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage import payloads
 from mufakat_server.raft.storage.backup import backup_payloads, verify_backup
 from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.services.queue.local.loading import PayloadLoader
 from mufakat_server.services.simulation.world import mufakat_world
 
 pytestmark = pytest.mark.long
@@ -28,9 +33,9 @@ class Backlog:
         self.world = world
         self.sent = 0
 
-    def ask(self, path, body=None, *, at="n1", key=None):
+    def ask(self, path, body=None, *, at="n1", key=None, headers=None):
         async def request():
-            async with aiohttp.ClientSession(headers={} if key is None else {"Idempotency-Key": key}) as session:
+            async with aiohttp.ClientSession(headers=headers if key is None else {"Idempotency-Key": key}) as session:
                 method = "GET" if body is None else "POST"
                 response = await session.request(method, self.world.url(at) + path, json=body)
                 if response.content_type != "application/json":
@@ -154,6 +159,39 @@ def test_peek_search_and_dead_letters_show_payloads_from_disk(backlog):
     assert [each["payload"] for each in backlog.ask("/queue/peek?queue=q&state=dead")["messages"]] == [text(0)]
 
 
+def test_subscriptions_and_sqs_deliver_payloads_from_disk(backlog):
+    async def subscribe():
+        url = backlog.world.url("n2") + "/stream"
+        async with aiohttp.ClientSession() as session, session.ws_connect(url) as stream:
+            await stream.send_json([[1, "queue.consume", {"queue": "q"}, {"credit": 1}]])
+            while "payload" not in (frame := await stream.receive_str()):
+                assert '"ok":false' not in frame
+            return frame
+
+    headers = {"X-Amz-Target": "AmazonSQS.ReceiveMessage", "Content-Type": "application/x-amz-json-1.0"}
+    received = backlog.ask("/", {"QueueUrl": "http://n1/000000000000/q"}, headers=headers)
+
+    assert json.loads(received)["Messages"][0]["Body"] == text(0)
+    assert text(1) in backlog.world.run(subscribe())
+
+
+def test_a_consumer_that_disconnects_during_the_read_uses_up_no_attempt(backlog):
+    async def give_up():
+        async with aiohttp.ClientSession() as session, asyncio.timeout(0.5):
+            await session.post(backlog.world.url("n1") + "/queue/deq", json={"queue": "q"})
+
+    with (
+        patch.object(PayloadLoader, "read_ahead", AsyncMock()),
+        patch.object(PayloadLoader, "load", lambda *_: asyncio.Event().wait()),
+        pytest.raises(TimeoutError),
+    ):
+        backlog.world.run(give_up())
+    backlog.world.sleep(1)
+
+    delivered = backlog.ask("/queue/deq", {"queue": "q"})
+    assert (delivered["payload"], delivered["delivery"], delivered["receipt"]) == (text(0), 1, "2")
+
+
 def test_retries_get_their_payloads_after_later_snapshots_until_the_key_expires(backlog):
     popped = backlog.ask("/queue/pop", {"queue": "q"}, key="pop")
     delivered = backlog.ask("/queue/deq", {"queue": "q", "visibility": 1000}, key="deq")
@@ -185,6 +223,32 @@ def test_a_lagging_follower_fetches_only_the_payloads_that_it_lacks(backlog):
     assert replica.payloads.files.file_bytes < 1.05 * replica.payloads.files.used_bytes
     assert len(backlog.hashes()) == 1
     assert backlog.drain(at=name) == [*map(text, range(500))]
+
+
+def test_writers_continue_while_a_follower_copies_more_than_the_leader_would_wait_for(backlog):
+    world, name = backlog.world, backlog.follower()
+    leader = world.leader("queue").name
+    core = backlog.replica(leader).core
+    core.config = replace(core.config, catch_up_bytes_max=200_000)
+    world.nodes[name].kill()
+    world.sleep(3)
+    backlog.fill(1000, at=leader)
+    obtain = PayloadReader.obtain
+
+    async def obtain_slowly(*arguments):
+        await asyncio.sleep(0.2)
+        return await obtain(*arguments)
+
+    with patch.object(PayloadReader, "obtain", obtain_slowly):
+        world.heal()
+        world.sleep(7)
+        assert "are being copied" in backlog.replica(name).status().not_ready_reason
+        backlog.fill(400, at=leader)
+        assert backlog.replica(name).snapshotter.installed == 0
+        world.until_all_serve()
+
+    assert backlog.replica(name).snapshotter.installed == 2
+    assert backlog.drain(at=name) == [*map(text, range(1700))]
 
 
 def test_a_follower_installs_no_snapshot_while_a_payload_is_lost_and_recovers_once_it_is_cancelled(backlog):
