@@ -4,13 +4,14 @@ The results of the state machine contain a `PayloadRef` for each such payload. N
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.storage.payload_refs import Listed, PayloadRef
+from mufakat_server.raft.storage.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.replica import Replica
 
@@ -24,6 +25,8 @@ AHEAD_MAX = 256
 AHEAD_BYTES_MAX = 1 << 20
 #: Maximum length of the payloads that were read ahead, for all queues. The oldest are dropped first.
 CACHE_BYTES_MAX = 16 << 20
+#: The queues of this many reads count as having consumers at the moment.
+RECENT_READS = 256
 
 
 class PayloadLoader:
@@ -33,6 +36,8 @@ class PayloadLoader:
         #: The payloads that were read ahead, by message id, oldest first.
         self._cache: dict[int, bytes] = {}
         self._cache_bytes = 0
+        #: The queues of the latest reads.
+        self._recent: deque[str] = deque(maxlen=RECENT_READS)
         #: The running read of each queue. Concurrent consumers share it.
         self._reading: dict[str, asyncio.Task[list[int]]] = {}
 
@@ -46,7 +51,10 @@ class PayloadLoader:
             return []
         task = self._reading.get(queue)
         if task is None:
-            bytes_max = min(DELIVERY_BYTES_MAX, count * len(PayloadRef(needed[0][1]))) + AHEAD_BYTES_MAX
+            self._recent.append(queue)
+            # Many queues must share the cache, or each would evict the payloads of the others before their delivery.
+            ahead_bytes = min(AHEAD_BYTES_MAX, CACHE_BYTES_MAX // (2 * len(set(self._recent))))
+            bytes_max = bytes_of(needed) + ahead_bytes
             listed = {*needed, *self._uncached(queue, count + AHEAD_MAX, bytes_max)}
             task = self._reading[queue] = self._background.start("read payloads", self._fill(sorted(listed)))
             task.add_done_callback(partial(self._on_read, queue))
