@@ -54,7 +54,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-limited bench-writer bench-transfer
+.PHONY: bench-busy bench-limited bench-writer bench-transfer bench-backlog
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
@@ -63,7 +63,7 @@ unexport PYTHONDONTWRITEBYTECODE
 ON_COMMAND_LINE = $(strip $(foreach name,$(1),$(if $(filter command line,$(origin $(name))),$(name))))
 ASKED = $(filter $(1),$(MAKECMDGOALS))
 REJECT = $(if $(strip $(1)),$(error $(2)))
-LOWER_CASE := $(call ON_COMMAND_LINE,group Group mode n node Node part port_offset timeout topology)
+LOWER_CASE := $(call ON_COMMAND_LINE,group Group mib mode n node Node part port_offset timeout topology)
 $(call REJECT,$(LOWER_CASE),Write the variable `$(firstword $(LOWER_CASE))` in upper case)
 $(call REJECT,$(call ON_COMMAND_LINE,GROUPS NODES),Write GROUP or NODE in the singular)
 # `lock` is also a target, but never follows these.
@@ -231,6 +231,9 @@ bench-redis: $(DEV)  ## compare Redis commands and BullMQ jobs with Redis, alone
 
 bench-transfer: $(DEV)  ## import a million keys from Redis during a leader kill, export them, and compare
 	$(BIN)/python -m bench.transfer
+
+bench-backlog: $(DEV)  ## check a backlog on disk, and a large cache: PART="table large cycle cache" MIB=size
+	@$(BIN)/python -m bench.backlog $(PART) $(if $(MIB),--mib $(MIB))
 
 bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script
 	$(BIN)/python -m bench.one_writer

@@ -1,21 +1,16 @@
 """Loads a large data set into three cache nodes, and measures their memory, their disks and their restarts."""
 
 import asyncio
-import json
-import re
-import shutil
 import time
 from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any
-from urllib.request import Request, urlopen
 
 from bench import http
-from bench.cpu_time import seconds_used
 from bench.nodes import Nodes
+from bench.operating import STEP_SECONDS_MAX, ask, disk_bytes, memory_mib, replace, wait_idle
 from bench.results import Section
 from bench.scenarios import OURS
 from bench.systems import WRITE
@@ -34,10 +29,6 @@ _MIB = 1 << 20
 _KEYS_PER_REQUEST = 32
 _USERS = 24
 _BACKOFF_SECONDS = 0.05
-#: Time limit for each step: the load, a restart, or the last snapshot.
-_STEP_SECONDS_MAX = 600
-#: The nodes have finished their snapshots when they use less than this share of a processor together.
-_IDLE_SHARE = 0.15
 
 
 def measure(section: Section) -> None:
@@ -52,20 +43,20 @@ def measure(section: Section) -> None:
     ):
         record(EMPTY, _memory_mib(nodes, "VmRSS"))
         limits = {"bytes_max": 2 * keys * VALUE_BYTES, "lines_max": 2 * keys}
-        _ask(nodes.addresses[0], "/admin/limits", {"group": "cache", "limits": limits})
+        ask(nodes.addresses[0], "/admin/limits", {"group": "cache", "limits": limits})
         record(LOAD, [run(_load(nodes.addresses, keys))])
-        _wait_idle(nodes)
+        wait_idle(nodes)
         record(COUNTED, [_counted_bytes(nodes.addresses[0], keys) / _MIB])
         record(LOADED, _memory_mib(nodes, "VmRSS"))
         record(PEAK, _memory_mib(nodes, "VmHWM"))
-        record(DISK, [_disk_bytes(nodes.home / id) / _MIB for id in nodes.ids])
+        record(DISK, [disk_bytes(nodes.home / id) / _MIB for id in nodes.ids])
         for _ in range(section.effort.restarts):
             follower = _follower(nodes)
             record(RESTART_ONE, [_restart(nodes, follower)])
-            _wait_idle(nodes)
+            wait_idle(nodes)
             record(RESTARTED, [_memory_mib(nodes, "VmRSS")[follower]])
-            record(REPLACE_ONE, [_replace(nodes, _follower(nodes))])
-            _wait_idle(nodes)
+            record(REPLACE_ONE, [replace(nodes, _follower(nodes))])
+            wait_idle(nodes)
         for address in nodes.addresses:
             _counted_bytes(address, keys)
 
@@ -90,7 +81,7 @@ async def _load(addresses: Sequence[Address], keys: int) -> float:
     async with connected(addresses, Mufakat(), _USERS) as users:
         while unwritten:
             seen = await do_work(users[: len(unwritten)], write)
-            if any(user.is_lost for user in users) or time.monotonic() > began + _STEP_SECONDS_MAX:
+            if any(user.is_lost for user in users) or time.monotonic() > began + STEP_SECONDS_MAX:
                 raise Refused(f"The load did not finish: {seen.commonest_error() or 'it is too slow'}")
             if seen.failures:
                 await asyncio.sleep(_BACKOFF_SECONDS)
@@ -104,63 +95,21 @@ def _restart(nodes: Nodes, follower: int) -> float:
     nodes.kill(follower)
     began = time.monotonic()
     nodes.start(follower)
-    return _seconds_until_ready(nodes, began)
-
-
-def _replace(nodes: Nodes, follower: int) -> float:
-    """Follows the steps for a node with a wiped disk in docs/membership.md."""
-    id, other = nodes.ids[follower], nodes.addresses[follower - 1]
-    nodes.kill(follower)
-    shutil.rmtree(nodes.home / id)
-    _ask(other, "/admin/members", {"remove": {"id": id}})
-    began = time.monotonic()
-    nodes.start(follower)
-    _ask(other, "/admin/members", {"add": {"id": id, "address": "{}:{}".format(*nodes.addresses[follower])}})
-    return _seconds_until_ready(nodes, began)
+    nodes.wait_ready(seconds_max=STEP_SECONDS_MAX)
+    return time.monotonic() - began
 
 
 def _follower(nodes: Nodes) -> int:
     return nodes.addresses.index(leader_first(nodes.addresses, WRITE)[1])
 
 
-def _seconds_until_ready(nodes: Nodes, began: float) -> float:
-    nodes.wait_ready(seconds_max=_STEP_SECONDS_MAX)
-    return time.monotonic() - began
-
-
-def _wait_idle(nodes: Nodes) -> None:
-    """Waits until no node writes a snapshot, by sampling their CPU time for one second each. Raises TimeoutError."""
-    for _ in range(_STEP_SECONDS_MAX):
-        before = seconds_used(_process_ids(nodes))
-        time.sleep(1)
-        if seconds_used(_process_ids(nodes)) - before < _IDLE_SHARE:
-            return
-    raise TimeoutError("The nodes do not become idle.")
-
-
 def _counted_bytes(address: Address, keys: int) -> int:
     """Returns the usage of `bytes_max`. Raises `Refused` unless the cache has all keys."""
-    limits = _ask(address, "/admin/limits")["groups"]["cache"]
+    limits = ask(address, "/admin/limits")["groups"]["cache"]
     if (stored := limits["lines_max"]["used"]) != keys:
         raise Refused(f"The cache has {stored:,} of {keys:,} keys.")
     return int(limits["bytes_max"]["used"])
 
 
-def _process_ids(nodes: Nodes) -> list[int]:
-    return [process.pid for process in nodes.processes if process]
-
-
 def _memory_mib(nodes: Nodes, field: str) -> list[float]:
-    statuses = [Path(f"/proc/{process}/status").read_text() for process in _process_ids(nodes)]
-    return [int(re.findall(rf"{field}:\s+(\d+) kB", status)[0]) / 1024 for status in statuses]
-
-
-def _disk_bytes(folder: Path) -> int:
-    return sum(path.stat().st_blocks * 512 for path in folder.rglob("*"))
-
-
-def _ask(address: Address, path: str, body: object = None) -> Any:
-    data = None if body is None else json.dumps(body).encode()
-    request = Request("http://{}:{}".format(*address) + path, data, {"Content-Type": "application/json"})
-    with urlopen(request, timeout=_STEP_SECONDS_MAX) as response:
-        return json.loads(check(response.read()))
+    return [memory_mib(process.pid, field) for process in nodes.processes if process]
