@@ -16,7 +16,7 @@ from typing import Any
 from ..threads import SYSTEM_THREADS, Threads
 from .runtime import settle
 
-#: Interval between checks.
+#: Longest interval between checks.
 CHECK_SECONDS = 5.0
 
 
@@ -43,7 +43,7 @@ def look(directories: Sequence[Path]) -> DiskSpace:
 async def watch_disk(
     directories: Sequence[Path],
     *,
-    report: Callable[[DiskSpace | None], None],
+    report: Callable[[DiskSpace | None], float | None],
     on_missing: Callable[[OSError], None],
     interval_seconds: float = CHECK_SECONDS,
     look: Callable[[Sequence[Path]], DiskSpace] = look,
@@ -52,19 +52,21 @@ async def watch_disk(
     """Periodically calls `report` with the space of the first directory's file system, or with None after an error.
 
     Args:
+        report: may return a number of seconds, to get the next check sooner.
         on_missing: called when one of the directories no longer exists. The node can still write to its open files,
             but the data would be gone after a restart. So the node must stop acknowledging writes.
         look: performs one check. It runs on a thread from `threads`.
     """
     while True:
+        wanted_seconds = None
         try:
-            report(await _on_thread(lambda: look(directories), threads))
+            wanted_seconds = report(await _on_thread(lambda: look(directories), threads))
         except FileNotFoundError as error:
             report(None)
             on_missing(error)
         except OSError:
             report(None)
-        await asyncio.sleep(interval_seconds)
+        await asyncio.sleep(min(interval_seconds, wanted_seconds or interval_seconds))
 
 
 def _on_thread(call: Callable[[], DiskSpace], threads: Threads) -> asyncio.Future[DiskSpace]:

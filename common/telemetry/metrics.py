@@ -86,6 +86,7 @@ class Metrics:
     mufakat_data_put_aside_total = CounterFamily("Times that this node moved damaged group data aside", "group")
     mufakat_disk_full = GaugeFamily("1 while the disk is too full for the group's writes", "group")
     mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")
+    mufakat_disk_margin_bytes = GaugeFamily("Free space below which the queues reject sends")
 
     mufakat_peer_connected = GaugeFamily("1 while this node has a connection to the peer", "peer")
     mufakat_partitioned = GaugeFamily("1 while this node is cut off from its peers on request")
@@ -138,6 +139,7 @@ class Metrics:
     mufakat_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message, without delays", "queue")
     mufakat_queue_oldest_running_seconds = GaugeFamily("Age of the oldest delivery that is still in flight", "queue")
     mufakat_schedule_skipped_total = CounterFamily("Scheduled runs skipped because one was unfinished", "queue")
+    mufakat_queue_fullness_ratio = GaugeFamily("Used share of a limit, and its largest queue", "limit", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
     queue_redelivered_total = CounterFamily("Deliveries of messages that had been delivered before")

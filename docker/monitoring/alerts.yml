@@ -158,6 +158,18 @@ groups:
           runbook: docs/monitoring.md#mufakatdiskfull
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskFull"
 
+      - alert: MufakatDiskShort
+        expr: |
+          max by (cluster, instance) (mufakat_disk_free_bytes < 1.5 * mufakat_disk_margin_bytes)
+            unless max by (cluster, instance) (mufakat_disk_full) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of {{ $labels.instance }} is nearly full
+          description: All queues reject sends, or will do so soon. Consumers still work.
+          runbook: docs/monitoring.md#mufakatdiskshort
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskShort"
+
       # The prediction needs an hour of samples. A few seconds of writes, extended to a day, would fill any disk.
       - alert: MufakatDiskFilling
         expr: |
@@ -221,7 +233,7 @@ groups:
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatCertificateEnds"
 
       # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
-      # normal.
+      # normal. MufakatQueueFull covers the limits for all messages.
       - alert: MufakatLimitNear
         expr: |
           max by (cluster, group, limit) (
@@ -229,6 +241,7 @@ groups:
               mufakat_limit_used{group=~"lock|queue", limit!~"dead_bytes_max|idempotency_.*"}
                 or mufakat_limit_used{limit=~"fill_leases_max|pinned_.*|node_.*"}
             ) / mufakat_limit
+              unless mufakat_limit{group="queue", limit=~"(disk_|memory_)?bytes_max"}
           ) > 0.9
         for: 15m
         labels: {severity: warning}
@@ -237,6 +250,16 @@ groups:
           description: "{{ $value | humanizePercentage }} is used. At the limit, the group refuses new data."
           runbook: docs/monitoring.md#mufakatlimitnear
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatLimitNear"
+
+      # There is no `for`, because a backlog can fill the rest within minutes, and the largest queue can change.
+      - alert: MufakatQueueFull
+        expr: max by (cluster, limit, queue) (mufakat_queue_fullness_ratio) > 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: The queue {{ $labels.queue }} is filling the limit {{ $labels.limit }}
+          description: "{{ $value | humanizePercentage }} is used. At the limit, only nearly empty queues accept sends."
+          runbook: docs/monitoring.md#mufakatqueuefull
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueFull"
 
       - alert: MufakatKeysForgotten
         expr: max by (cluster, group) (increase(mufakat_idempotency_forgotten_early_total[15m])) > 0

@@ -98,7 +98,7 @@ tests:
       - {series: 'mufakat_limit{instance="a", group="queue", limit="bytes_max"}', values: 1000x20}
       - {series: 'mufakat_limit_used{instance="a", group="queue", limit="bytes_max"}', values: 950x20}
       - {series: 'mufakat_limit{instance="a", group="queue", limit="queues_max"}', values: 1000x20}
-      - {series: 'mufakat_limit_used{instance="a", group="queue", limit="queues_max"}', values: 500x20}
+      - {series: 'mufakat_limit_used{instance="a", group="queue", limit="queues_max"}', values: 950x20}
       - {series: 'mufakat_limit{instance="a", group="queue", limit="dead_bytes_max"}', values: 1000x20}
       - {series: 'mufakat_limit_used{instance="a", group="queue", limit="dead_bytes_max"}', values: 1000x20}
       - {series: 'mufakat_limit{instance="a", group="lock", limit="idempotency_keys_max"}', values: 1000x20}
@@ -111,5 +111,5 @@ tests:
       - expr: count by (alertname, group, limit) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
-          - {labels: '{alertname="MufakatLimitNear", group="queue", limit="bytes_max"}', value: 1}
+          - {labels: '{alertname="MufakatLimitNear", group="queue", limit="queues_max"}', value: 1}
           - {labels: '{alertname="MufakatLimitNear", group="cache", limit="pinned_bytes_max"}', value: 1}

@@ -205,6 +205,8 @@ LOCKS_AND_QUEUES = Board("mufakat-services", "Mufakat: locks and queues", "How a
               {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_oldest_running_seconds{@}))"}, "s"),
         Panel("Skipped runs", "Scheduled runs that were skipped, because an earlier run was unfinished.",
               {"{{queue}}": "topk(10, max by (queue) (increase(mufakat_schedule_skipped_total{@}[rate])))"}),
+        Panel("Memory and disk limits", "The used share of each limit for all messages, and its largest queue.",
+              {"{{limit}}: {{queue}}": "max by (limit, queue) (mufakat_queue_fullness_ratio{@})"}, "percentunit"),
     ),
 ))  # fmt: skip
 

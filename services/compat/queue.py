@@ -19,7 +19,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.queue.replicated import commands, life_cycle, snapshots
-from mufakat_server.services.queue.replicated.capacity import Capacity, quota
+from mufakat_server.services.queue.replicated.capacity import Capacity, Wanted, quota
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, MESSAGE_OVERHEAD_BYTES
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, Message
@@ -81,7 +81,7 @@ class Version0Queue(Queue):
         """The size of the payloads only."""
         return self.bytes - MESSAGE_OVERHEAD_BYTES * len(self)
 
-    def exceeded_limit(self, count: int, size: int) -> Limit | None:
+    def exceeded_limit(self, count: int, size: int, version: int) -> Limit | None:
         if len(self) + count > self.settings.max_messages:
             return "max_messages"
         return "max_bytes" if self.shown_bytes + size > self.settings.max_bytes else None
@@ -103,7 +103,7 @@ class Version0Store(QueueStore):
 
 
 class Version0Capacity(Capacity):
-    def _check_total(self, count: int, size: int) -> ErrorResult | None:
+    def _check_total(self, wanted: Wanted, count: int, size: int, large_bytes: int) -> ErrorResult | None:
         store, space = self._store, BYTES_MAX - size
         # Counting the messages is slow, so do it only near the limit.
         if store.bytes <= space or store.bytes - MESSAGE_OVERHEAD_BYTES * len(store.messages) <= space:

@@ -46,11 +46,13 @@ class LimitUsage(Struct):
 
 
 class ShownLimit(LimitUsage):
-    """A limit that can be set, in the range from `least` to `most`."""
+    """A limit that can be set, in the range from `least` to `most`. If it is unset and has the value of another
+    limit, `follows` names that limit."""
 
     default: int
     least: int
     most: int
+    follows: str | None = None
 
 
 class ShownLimits(Answer, kw_only=True):
@@ -125,7 +127,10 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     result = await call.replicate_at(node, SetLimits(tuple(sorted(body.limits.items()))))
     logger.warning("limits were set", group=group, limits=body.limits, asked_from=call.asked_from)
     check(result)
-    return LimitsSet(limits=result["limits"], group=group, replayed=result.get("replayed", UNSET))
+    # The result has the declared default of a limit that was reset, but that limit may now follow another one.
+    followers = [name for name in body.limits if body.limits[name] is None and declared[name].successor]
+    limits = result["limits"] | {name: machine.limits.value(name, machine.version) for name in followers}
+    return LimitsSet(limits=limits, group=group, replayed=result.get("replayed", UNSET))
 
 
 def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: int | None) -> None:

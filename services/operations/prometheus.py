@@ -142,6 +142,7 @@ def watch_host(context: NodeContext) -> None:
     context.metrics.mufakat_group_refused.watch(lambda: unusable(is_too_new=False))
     context.metrics.mufakat_group_too_new.watch(lambda: unusable(is_too_new=True))
     context.metrics.mufakat_disk_free_bytes.watch(free_bytes)
+    context.metrics.mufakat_disk_margin_bytes.watch(lambda: [((), context.disk_margin_bytes)])
     context.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
 
 

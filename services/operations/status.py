@@ -119,10 +119,12 @@ class GroupStatus(GroupHealth, kw_only=True):
 
 
 class Disk(Struct):
-    """The space on the data directory's file system, measured a few seconds ago."""
+    """The space on the data directory's file system, measured a few seconds ago. The queues reject sends while less
+    than `margin_bytes` is free."""
 
     free_bytes: int
     total_bytes: int
+    margin_bytes: int = 0
 
 
 class Status(Answer, kw_only=True):
@@ -202,6 +204,7 @@ async def status(call: Call, body: NoQuery) -> Status:
     context = call.context
     statuses = {group: node.status() for group, node in _nodes(context)}
     pauses = context.loop_pauses.recent()
+    space = context.disk_space
     return Status(
         id=context.node_id,
         node=context.node_id,
@@ -216,7 +219,7 @@ async def status(call: Call, body: NoQuery) -> Status:
         refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
         too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},
         authentication=context.tokens.are_required,
-        disk=None if context.disk_space is None else msgspec.convert(asdict(context.disk_space), Disk),
+        disk=None if space is None else Disk(space.free_bytes, space.total_bytes, context.disk_margin_bytes),
         certificates=context.encryption.seconds_left(context.environment.wall_us() / 1_000_000),
         redis=redis_address_for(context.settings, call.authority) if context.serves_redis else None,
         redis_problem=context.redis_problem,

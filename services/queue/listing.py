@@ -16,6 +16,7 @@ from mufakat_server.services.base.api.ranking import Cursor, first_after, format
 
 from .answers import Listed, QueueState, Totals
 from .replicated import queries
+from .replicated.capacity import unset_max_bytes
 from .replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
 from .replicated.machine import QueueMachine
 from .replicated.messages import ENDLESS_MS
@@ -62,7 +63,9 @@ async def page_of(call: Call[QueueMachine], query: ListQuery) -> Listed:
     sort_keys = _sort_keys(store, query, narrowed(call.prefixes, query.prefix), totals)
     first = await first_after(after, sort_keys, query.limit + 1)
     shown = _limit_size(store, first[: query.limit])
-    rows = queries.rows(store, [name for _, name in shown], call.node().cluster_time_ms())
+    node = call.node()
+    max_bytes = unset_max_bytes(node.machine.limits, node.machine.version)
+    rows = queries.rows(store, [name for _, name in shown], node.cluster_time_ms(), max_bytes)
     last = shown[-1] if len(first) > len(shown) else None
     return Listed(
         queues=[row async for row in in_slices(msgspec.convert(row, QueueState) for row in rows)],

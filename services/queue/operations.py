@@ -49,15 +49,18 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
+from .local.admission import LargestQueues, check_space, replicate_send
 from .local.consuming import UndeliveredMessages, consume, consumer_args, store_of
 from .local.dates import replicate_dated
+from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
 from .local.loading import PayloadLoader, unreadable_error
-from .local.metrics import Deliveries, count_deliveries, count_enqueued, measure
+from .local.metrics import Deliveries, count_deliveries, count_enqueued, fullness, measure
 from .local.retention import configure_audited, preview
 from .local.subscribing import AbandonedDeliveries, DeliveryCommand, attach_delivery, subscribe, update_unacked
 from .local.waiting import WaitLists
 from .replicated import commands, queries
+from .replicated.capacity import unset_max_bytes
 from .replicated.machine import QueueMachine
 from .replicated.query_results import PeekResult
 from .replicated.results import SendResult
@@ -77,6 +80,10 @@ def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
     deliveries = context.parts[Deliveries] = Deliveries()
     context.parts[PayloadLoader] = PayloadLoader(node, context.background)
+    context.parts[LargestQueues] = LargestQueues(context, node)
+    guard = context.parts[DiskGuard] = DiskGuard(context, node)
+    context.on_disk_space = guard.on_space
+    context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
 
     def read(named: Collection[str]) -> Iterable[Sample]:
         for queue, count in deliveries.rows(named):
@@ -137,7 +144,10 @@ async def _enqueue(
     messages: Sequence[bodies.NewMessage],
     done: type[Done],
 ) -> Done | NotKept:
-    answer = done_of(await _replicate_new(call, command, messages), done)
+    result = await _replicate_new(call, command, messages)
+    if not result["ok"]:
+        check_space(call, result)
+    answer = done_of(result, done)
     count_enqueued(call, len(messages))
     return answer
 
@@ -150,7 +160,7 @@ def _replicate_new(
     for each in messages:
         if each.not_before is not None:
             return replicate_dated(call, command, messages)
-    return call.replicate_at(call.node(), command)
+    return replicate_send(call, command)
 
 
 def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
@@ -247,7 +257,9 @@ async def ack(
     """
     if body.then is not None:
         command = bodies.ack_then_of(body, _bounds(call))
-        answer = to_answer(await _replicate_new(call, command, body.then), Acknowledged, NotCurrent)
+        sent = await _replicate_new(call, command, body.then)
+        check_space(call, sent)
+        answer = to_answer(sent, Acknowledged, NotCurrent)
         if answer.ok:
             count_enqueued(call, len(body.then))
         update_unacked(call, command)
@@ -363,7 +375,9 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
     """
     check_queue_name(call, body.queue)
     machine = await call.linearizable()
-    return msgspec.convert(queries.describe(machine.store, body.queue, call.node().cluster_time_ms()), Stats)
+    node = call.node()
+    max_bytes = unset_max_bytes(machine.limits, node.machine.version)
+    return msgspec.convert(queries.describe(machine.store, body.queue, node.cluster_time_ms(), max_bytes), Stats)
 
 
 @queue.answers("queue.list", get("/queue/list"), refuses=READ, example={"prefix": "jobs"})

@@ -107,6 +107,17 @@ def test_only_limits_that_reject_data_are_reported():
         alerts.after(1)
 
 
+def test_largest_queue_is_named_before_sends_fail():
+    with recorded("queue") as (world, alerts):
+        call(world, "/admin/limits", group="queue", limits={"disk_bytes_max": 1 << 20})
+        call(world, "/queue/push", queue="mail", payload="x")
+        call(world, "/queue/push", queue="reports", payload="x" * 900_000)
+        alerts.after(1, alert("QueueFull", limit="disk_bytes_max", queue="reports"))
+
+        call(world, "/queue/purge", queue="reports")
+        alerts.after(1)
+
+
 def test_forgotten_idempotency_keys_are_not_reported_again_when_nodes_replay_their_logs():
     with recorded("lock", MUFAKAT_SNAPSHOT_ENTRIES="100") as (world, alerts):
         Skipping(world)

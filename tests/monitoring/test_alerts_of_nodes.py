@@ -205,6 +205,15 @@ def test_disk_is_full():
         alerts.after(1)
 
 
+def test_disk_is_close_to_the_margin_of_the_queues():
+    with recorded("queue") as (world, alerts):
+        world.nodes["n2"].disk.free_bytes = 300 << 20
+        alerts.after(2, alert("DiskShort", instance="n2"))
+
+        world.heal()
+        alerts.after(1)
+
+
 def test_disk_has_space_for_ten_more_hours():
     with recorded("lock", nodes=1) as (world, alerts):
         disk = world.nodes["n1"].disk

@@ -30,6 +30,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Receive,
     Redrive,
     Reject,
+    ReportDisk,
 )
 from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
@@ -274,6 +275,10 @@ def put_in_many_with_dates() -> Ready:
     return Ready(dated(), (dated_batch(MANY),), key="key")
 
 
+def report_disk() -> Ready:
+    return Ready(Group(QueueMachine), (ReportDisk("node1", is_short=True),))
+
+
 def reach_dates() -> Ready:
     return Ready(dated(), (ReachDate(DATE_MS),))
 
@@ -409,6 +414,7 @@ CASES = (
     Case("keep none of 5,000 dead letters", (Configure,), keep_no_dead_letters),
     Case("put in 1,000 messages with dates", (EnqueueBatch,), put_in_many_with_dates),
     Case("reach the dates of 5,000 messages", (ReachDate,), reach_dates),
+    Case("report a short disk", (ReportDisk,), report_disk),
     Case("end the delay of 5,000 messages of a FIFO queue", (ChangeDelay,), change_the_delay),
     Case("put 5,000 dead letters back", (Redrive,), redrive),
     Case("purge 5,000 messages", (Purge,), purge),

@@ -20,6 +20,8 @@ from .version import differing
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
 DISK_FREE_FRACTION = 0.1
 DISK_FREE_BYTES = 1 << 30
+#: A disk is also nearly full at this multiple of the free space below which the queues reject sends.
+DISK_MARGINS = 1.5
 #: A certificate that expires within this time is reported.
 CERTIFICATE_SECONDS = 14 * 86_400.0
 #: Node clocks that differ by more than this are reported. The value allows for the latency of the responses.
@@ -37,6 +39,8 @@ OLDER_REJECTING_LIMITS = {
     "queue": ("queues_max", "bytes_max"),
     "cache": ("fill_leases_max",),
 }
+#: The limits for the messages of all queues together.
+TOTAL_QUEUE_LIMITS = ("disk_bytes_max", "memory_bytes_max", "bytes_max")
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 #: A delivery of this age is reported. The alert `MufakatJobRunsLong` has the same threshold.
@@ -116,8 +120,8 @@ def findings_of(
             _overloads(responses),
             _redis_ports(responses),
             _disks(responses),
-            _limits(limits),
-            _full_queues(queues),
+            _limits(limits, queues),
+            _full_queues(queues, limits),
             _certificates(responses),
             _single_voter(members),
             _authentication(responses, addresses),
@@ -265,37 +269,58 @@ def _redis_ports(responses: Reports) -> Iterator[Finding]:
 def _disks(responses: Reports) -> Iterator[Finding]:
     for node, response in responses.items():
         disk = response.disk
-        if disk and disk.free_bytes < min(DISK_FREE_FRACTION * disk.total_bytes, DISK_FREE_BYTES):
+        if disk is None:
+            continue
+        low_bytes = min(DISK_FREE_FRACTION * disk.total_bytes, DISK_FREE_BYTES)
+        if disk.free_bytes < max(low_bytes, DISK_MARGINS * disk.margin_bytes):
             what = f"The disk of {node} is nearly full: {in_bytes(disk.free_bytes)} are left."
             advice = f"Free some space on the disk of {response.data_dir}. A node with a full disk rejects writes."
+            if disk.margin_bytes:
+                advice += f" With less than {in_bytes(disk.margin_bytes)}, all queues reject sends."
             yield Finding(what, advice)
 
 
-def _limits(responses: NodeResponses) -> Iterator[Finding]:
+def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     """Yields one finding per limit, although several nodes report it."""
     high = {
         (group, name): limit
         for response in responses.values() if isinstance(response, dict)
         for group, limits in response["groups"].items()
         for name, limit in {**limits, **response.get("fixed", {}).get(group, {})}.items()
-        if limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"]
+        if limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"] and not limit.get("follows")
     }  # fmt: skip
     for (group, name), limit in high.items():
         when_full = limit.get("when_full", "rejects" if name in OLDER_REJECTING_LIMITS.get(group, ()) else None)
         if when_full in WHEN_FULL:
             what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
             other = "raise the limit on the web page" if "default" in limit else "see docs/limits.md"
-            yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.")
+            names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
+            what += "".join(f" The largest queue is `{each}`." for each in names)
+            yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)
 
 
-def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+def _largest(queues: Iterable[Mapping[str, Any]], limit: str) -> tuple[str, ...]:
+    """Returns the name of the queue that uses most of a limit, if there are queues."""
+    fields = ("ready", "in_flight", "delayed", "dead") if limit == "memory_bytes_max" else ("bytes",)
+    largest = max(queues, key=lambda queue: sum(queue[field] for field in fields), default=None)
+    return () if largest is None else (largest["queue"],)
+
+
+def _full_queues(queues: Iterable[Mapping[str, Any]], limits: NodeResponses) -> Iterator[Finding]:
+    # An unset `max_bytes` shows a limit of the group. `_limits` reports that one, with the right advice.
+    of_group = {
+        ("max_bytes", limit["value"])
+        for response in limits.values() if isinstance(response, dict)
+        for name, limit in response["groups"].get("queue", {}).items() if name in ("disk_bytes_max", "bytes_max")
+    }  # fmt: skip
     for queue in queues:
         used = {
             "max_messages": queue["ready"] + queue["in_flight"] + queue["delayed"],
             "max_bytes": queue["bytes"] - queue.get("dead_bytes", 0),
         }
         for setting, amount in used.items():
-            if (limit := queue.get("settings", {}).get(setting)) and amount >= LIMIT_SHARE * limit:
+            limit = queue.get("settings", {}).get(setting)
+            if limit and amount >= LIMIT_SHARE * limit and (setting, limit) not in of_group:
                 name = queue["queue"]
                 what = f"The queue `{name}` uses {amount} of {limit} (limit `{setting}`)."
                 command = f"`mufakat queue set {quote(name)} {setting}=...`"

@@ -50,6 +50,8 @@ class Disk(Struct, frozen=True):
 
     free_bytes: int
     total_bytes: int
+    #: The queues reject sends while less than this is free.
+    margin_bytes: int = 0
 
 
 class PartitionReport(Struct, frozen=True):

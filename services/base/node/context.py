@@ -52,6 +52,10 @@ class NodeContext:
     starting: dict[str, "StartGate"] = field(default_factory=dict)
     #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
+    #: Receives each measurement, and returns the seconds until it needs the next one. Set by the queue service.
+    on_disk_space: Callable[[DiskSpace], float] | None = None
+    #: The queues reject sends while less space than this is free. 0 means that they do not check the space.
+    disk_margin_bytes: int = 0
     #: An error text if another node has the same id, otherwise empty.
     namesake: str = ""
     #: Cuts this node off from its peers on request. None until the node starts.

@@ -38,8 +38,9 @@ async def watch_data(context: NodeContext) -> None:
     Writes to deleted files still succeed, so the node would acknowledge writes that are gone at its next start.
     """
 
-    def on_space(space: DiskSpace | None) -> None:
+    def on_space(space: DiskSpace | None) -> float | None:
         context.disk_space = space
+        return None if space is None or context.on_disk_space is None else context.on_disk_space(space)
 
     def on_missing(error: OSError) -> None:
         for node in context.nodes.values():

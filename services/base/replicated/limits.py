@@ -38,6 +38,10 @@ class Limit:
     when_full: WhenFull = "rejects"
     #: The log version that introduced the limit. An older node would stop at an entry that sets it.
     since: int = 0
+    #: An older limit that this one was split from. If only the older limit is set, its value replaces `default`.
+    split_from: str = ""
+    #: A newer limit. From the log version of that limit on, its value replaces `default`.
+    successor: str = ""
 
 
 class SetLimitsResult(CommandResult, total=False):
@@ -62,6 +66,7 @@ class Limits:
         #: The declarations by name, in the order in which the documentation lists them.
         self.declared: dict[str, Limit] = {}
         #: The current values by name. The dict is updated in place, so a state machine may keep a reference to it.
+        #: The values do not depend on the log version, so use `value` for a limit with a `successor`.
         self.in_force: dict[str, int] = {}
         #: The values that were set explicitly. Replicated.
         self._set: dict[str, int] = {}
@@ -88,12 +93,33 @@ class Limits:
                 self._set.pop(limit.name, None)
             else:
                 self._set[limit.name] = value
-            self.in_force[limit.name] = limit.default if value is None else value
+        for limit in self.declared.values():
+            self.in_force[limit.name] = self._set.get(limit.name, self._set.get(limit.split_from, limit.default))
         return {limit.name: self.in_force[limit.name] for limit, _ in known}
 
     def is_set(self, name: str) -> bool:
         """Returns True if the limit was set explicitly, even if to its default value."""
         return name in self._set
+
+    def value(self, name: str, version: int) -> int:
+        """Returns the value of a limit in a log version."""
+        return self.in_force[self.followed(name, version) or name]
+
+    def followed(self, name: str, version: int) -> str | None:
+        """Returns the name of the limit from which an unset limit has its value, or None."""
+        limit = self.declared[name]
+        if name in self._set:
+            return None
+        if limit.successor and self.declared[limit.successor].since <= version:
+            return limit.successor
+        return limit.split_from if limit.split_from in self._set else None
+
+    def _default(self, limit: Limit, version: int) -> int:
+        """Returns the value that the limit would have if it were not set."""
+        successor = self.declared.get(limit.successor)
+        if successor is not None and successor.since <= version:
+            return self._set.get(successor.name, successor.default)
+        return self._set.get(limit.split_from, limit.default)
 
     def raise_to_fit(self, used: Mapping[str, int]) -> None:
         """Sets each exceeded limit to twice its current usage, so that no existing data is evicted."""
@@ -103,8 +129,9 @@ class Limits:
         """Returns the declaration, value and usage of each limit of a log version. An unknown usage is None."""
         return {
             name: {
-                "value": self.in_force[name],
-                "default": limit.default,
+                "value": self.value(name, version),
+                "default": self._default(limit, version),
+                "follows": self.followed(name, version),
                 "least": limit.least,
                 "most": limit.most,
                 "used": used.get(name),

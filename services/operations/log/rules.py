@@ -81,6 +81,7 @@ RULES = (
     Rule(queue.Cancel, "queue.cancel", "msg_ids", _message),
     Rule(queue.Configure, "queue.config", "queue"),
     Rule(queue.ReachDate, "queue.release_due_messages"),
+    Rule(queue.ReportDisk, "queue.report_disk", "node", public),
     Rule(queue.ChangeDelay, "queue.change_delay", "queue"),
     Rule(queue.Redrive, "queue.redrive", "queue"),
     Rule(queue.Purge, "queue.purge", "queue"),

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypedDict
 
 import msgspec
 
+from mufakat_server.services.queue.local.admission import check_space, replicate_send
 from mufakat_server.services.queue.local.metrics import count_enqueued
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import EnqueueBatch, More, NewFields
@@ -87,7 +88,8 @@ async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]
     messages = tuple(each.fields for each in prepared)
     command = EnqueueBatch(messages, tuple(each.more for each in prepared), begins=False)
     fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in prepared))
-    batch = await call.replicate_at(call.node(), command, fingerprint)
+    batch = await replicate_send(call, command, fingerprint)
+    check_space(call, batch)
     check_queue_result(batch)
     count_enqueued(call, len(prepared))
     results = []

@@ -19,13 +19,12 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..bodies import NewMessage
-from ..replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
+from ..replicated.commands import Enqueue, ReachDate
 from ..replicated.events import DATES_TOPIC
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SendResult
+from .admission import Send, replicate_send
 from .consuming import store_of
-
-Send = Enqueue | EnqueueBatch | AckThen
 
 #: The client gets a warning if its date is more than this in the past. This tolerates clock skew and slow clients.
 SKEW_MS_MAX = 60_000
@@ -50,7 +49,7 @@ async def replicate_dated(call: Call[QueueMachine], command: Send, messages: Seq
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if node.machine.version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)
-    result = await call.replicate_at(node, command, original)
+    result = await replicate_send(call, command, original)
     if not result["ok"]:
         return result
     oldest = min(each.not_before for each in messages if each.not_before is not None)

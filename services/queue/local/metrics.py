@@ -8,11 +8,14 @@ By default the oldest queues are labelled, so that a new queue never takes the l
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
-from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily
+from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.telemetry.metrics import Metrics, Sample
 from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 
 from ..replicated import queries
+from ..replicated.capacity import largest_queue, total_usage
+from ..replicated.machine import QueueMachine
 from ..replicated.store import QueueStore
 from .waiting import WaitLists
 
@@ -87,6 +90,14 @@ def measure(
         yield family, (OTHER_QUEUES,), number
     for name, seconds in _running_seconds(store, named, now_ms).items():
         yield metrics.mufakat_queue_oldest_running_seconds, (name,), seconds
+
+
+def fullness(machine: ReplicatedMachine[QueueMachine]) -> Iterator[Row]:
+    """Yields the used share of each limit for all messages, labelled with the queue that uses most of it."""
+    limits, store = machine.limits, machine.inner.store
+    for name, used in total_usage(store).items():
+        if limits.declared[name].since <= machine.version and not limits.followed(name, machine.version):
+            yield (name, largest_queue(store, name) or ""), used / limits.in_force[name]
 
 
 def _running_seconds(store: QueueStore, named: Collection[str], now_ms: int) -> dict[str, float]:

@@ -43,7 +43,7 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
         detail = f"at most {MOVES_MAX} moves can run at once; retry later, or cancel a move with /queue/cancel_move"
         return {**quota(detail)}
     if command.to:
-        error = capacity.check({command.to: (0, 0)})
+        error = capacity.check({command.to: (0, 0)}, 0)
         if error is not None:
             return {**error}
         store.queue(command.to)
@@ -175,7 +175,8 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
     queue = store.queues.get(name)
     if queue is None:
         return "queue_gone"
-    return "queue_full" if queue.exceeded_limit(1, len(message.payload) + details.counted_bytes) else queue
+    size = len(message.payload) + details.counted_bytes
+    return "queue_full" if queue.exceeded_limit(1, size, store.version) else queue
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:

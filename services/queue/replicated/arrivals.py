@@ -12,7 +12,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 
 from .capacity import Capacity
 from .commands import More, NewFields
-from .limits import MESSAGE_OVERHEAD_BYTES
+from .limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from .messages import Details, new_message
 from .results import EnqueueBatchResult, ErrorResult
 from .store import QueueStore
@@ -44,6 +44,7 @@ class NewMessages:
         """Returns an error result if the messages do not fit. `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
         window_ids: dict[str, list[str]] = {}
+        large_bytes = 0
         rows = zip(self._messages, self._more, self._details_bytes, strict=True)
         for index, (new, (_, dedup_id, until_done, _), details_bytes) in enumerate(rows):
             name = new[0]
@@ -54,7 +55,10 @@ class NewMessages:
                 if not until_done:
                     window_ids.setdefault(name, []).append(dedup_id)
             count, size = wanted.get(name, (0, 0))
-            wanted[name] = (count + 1, size + len(new[1]) + details_bytes)
+            length = len(new[1])
+            wanted[name] = (count + 1, size + length + details_bytes)
+            if length >= LARGE_PAYLOAD_BYTES:
+                large_bytes += length
         if not wanted:
             return None
         done = store.messages.get(done_id)
@@ -62,7 +66,8 @@ class NewMessages:
             # Subtract the acknowledged message. Otherwise, a job in a full queue could never enqueue its follow-up.
             count, size = wanted.get(done.queue, (0, 0))
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
-        return capacity.check(wanted) or capacity.check_dedup_ids(window_ids, self._version)
+            large_bytes -= done.large_bytes
+        return capacity.check(wanted, large_bytes) or capacity.check_dedup_ids(window_ids, self._version)
 
     def enqueue(self, store: QueueStore, context: ApplyContext) -> EnqueueBatchResult:
         """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""

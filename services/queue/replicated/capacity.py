@@ -3,26 +3,49 @@
 A check changes nothing. It returns None, or an error result that says how to free space. Dead letters have separate
 limits and do not count towards the limits of their queue. If they counted, failing consumers could
 fill a queue with dead letters, and it would reject new messages until an operator purged it.
+
+One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
+messages. The node adds the name of the largest queue to the error (`local.admission`), because only the node knows
+which names the client may see.
 """
 
 from collections.abc import Iterable, Mapping
 from itertools import chain
+from operator import attrgetter
 
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
 
+from .commands import ReportDisk
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
+from .events import DISK_TOPIC
 from .limits import (
+    BYTES_DEFAULT,
+    DISK_LIMIT_SINCE,
     HASHED_IDS_SINCE,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,
+    LARGE_PAYLOAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
+    NEARLY_EMPTY_BYTES,
+    NEARLY_EMPTY_DIVISOR,
+    RESERVE_BYTES_MAX,
+    RESERVE_BYTES_MIN,
+    RESERVE_DIVISOR,
     SQS_IN_FLIGHT_DEFAULT,
     TEXT_IDS_BYTES_MAX,
 )
 from .results import ErrorResult, Limit
 from .state import Labels, Queue, labels_bytes
 from .store import QueueStore
+
+#: `{queue name: (added messages, added bytes without their overhead)}`. The numbers may be negative.
+Wanted = Mapping[str, tuple[int, int]]
+
+#: The start of the error text if the messages of all queues are too large.
+TOTAL_EXCEEDED = "the messages of all queues would exceed the limit of"
 
 
 class Capacity:
@@ -34,30 +57,39 @@ class Capacity:
 
     @property
     def dead_bytes_max(self) -> int:
-        """The size limit for all dead letters. They never take more than half of `bytes_max`."""
-        return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
+        """The size limit for all dead letters. They never take more than half of any limit for all messages."""
+        limit = self._limit
+        # An unset `bytes_max` adds nothing: before `DISK_LIMIT_SINCE`, it equals the default of the memory limit.
+        lowest = min(limit["disk_bytes_max"], limit["memory_bytes_max"])
+        if self._limits.is_set("bytes_max"):
+            lowest = min(lowest, limit["bytes_max"])
+        return min(limit["dead_bytes_max"], lowest // 2)
 
-    def check(self, wanted: Mapping[str, tuple[int, int]]) -> ErrorResult | None:
-        """Checks the space for `wanted`: `{queue name: (added messages, added bytes)}`. Numbers may be negative."""
+    def check(self, wanted: Wanted, large_bytes: int) -> ErrorResult | None:
+        """Checks the space for `wanted`. `large_bytes` is the part of its bytes that large payloads take."""
         store = self._store
         error = self.check_queues(wanted)
         if error is not None:
             return error
         sizes = wanted.values()
-        error = self._check_total(sum(count for count, _ in sizes), sum(size for _, size in sizes))
+        error = self._check_total(wanted, sum(each[0] for each in sizes), sum(each[1] for each in sizes), large_bytes)
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
-            if error is None and count >= 0 and queue is not None and (limit := queue.exceeded_limit(count, size)):
+            if error is not None or count < 0 or queue is None:
+                continue
+            if limit := queue.exceeded_limit(count, size, store.version):
                 error = self._full_error(queue, limit)
         return error
 
-    def check_one(self, name: str, size: int) -> ErrorResult | None:
-        """Checks the space for one message with `size` bytes of payload."""
+    def check_one(self, name: str, payload_bytes: int, details_bytes: int = 0) -> ErrorResult | None:
+        """Checks the space for one message."""
+        size = payload_bytes + details_bytes
+        large_bytes = payload_bytes if payload_bytes >= LARGE_PAYLOAD_BYTES else 0
         queue = self._store.queues.get(name)
         if queue is None:
-            return self.check({name: (1, size)})
-        error = self._check_total(1, size)
-        if error is None and (limit := queue.exceeded_limit(1, size)):
+            return self.check({name: (1, size)}, large_bytes)
+        error = self._check_total({name: (1, size)}, 1, size, large_bytes)
+        if error is None and (limit := queue.exceeded_limit(1, size, self._store.version)):
             error = self._full_error(queue, limit)
         return error
 
@@ -107,13 +139,46 @@ class Capacity:
             )
         return None
 
-    def _check_total(self, count: int, size: int) -> ErrorResult | None:
-        """Checks `bytes_max` of the Raft group for `count` more messages with `size` bytes of payload."""
-        if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
+    def _check_total(self, wanted: Wanted, count: int, size: int, large_bytes: int) -> ErrorResult | None:
+        """Checks the limits for all messages. `count` and `size` are the sums of `wanted`."""
+        store, limit = self._store, self._limit
+        growth = count * MESSAGE_OVERHEAD_BYTES + size
+        total = store.bytes + growth
+        if total <= limit["bytes_max"] and total <= limit["disk_bytes_max"] and total <= limit["memory_bytes_max"]:
             return None
+        if store.version < DISK_LIMIT_SINCE:
+            return self._total_error("bytes_max")
+        for name, used in total_usage(store).items():
+            added = growth - large_bytes if name == "memory_bytes_max" else growth
+            # The reserve can put the usage above the limit. A command that adds nothing must still succeed then.
+            if added <= 0 or used + added <= limit[name] or self._is_redundant(name):
+                continue
+            if not self._fits_reserve(wanted, used, added, limit[name]):
+                return self._total_error(name)
+        return None
+
+    def _is_redundant(self, name: str) -> bool:
+        """Returns True if the limit follows another one. The error must name that one, which the user can raise."""
+        return self._limits.followed(name, self._store.version) is not None
+
+    def _fits_reserve(self, wanted: Wanted, used: int, added: int, limit: int) -> bool:
+        """Returns True if the reserve above `limit` has room, and all queues that grow are nearly empty."""
+        if used + added > limit + min(max(limit // RESERVE_DIVISOR, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX):
+            return False
+        nearly_empty_bytes, own_bytes = min(limit // NEARLY_EMPTY_DIVISOR, NEARLY_EMPTY_BYTES), 0
+        for name, (count, size) in wanted.items():
+            queue = self._store.queues.get(name)
+            if queue is not None and count * MESSAGE_OVERHEAD_BYTES + size > 0:
+                if queue.bytes - queue.dead_bytes > nearly_empty_bytes:
+                    return False
+                own_bytes += queue.bytes
+        # The reserve only makes up for space that other queues have taken.
+        return own_bytes + added <= limit
+
+    def _total_error(self, name: str) -> ErrorResult:
         return quota(
-            f"the messages of all queues would exceed the limit of {self._limit['bytes_max']} bytes (dead letters "
-            f"use {self._store.dead_bytes} bytes); consume or purge messages, or raise `bytes_max` with /admin/limits"
+            f"{TOTAL_EXCEEDED} {self._limit[name]} bytes (dead letters use {self._store.dead_bytes} bytes); consume "
+            f"or purge messages, or raise `{name}` with /admin/limits"
         )
 
     def _full_error(self, queue: Queue, limit: Limit) -> ErrorResult:
@@ -145,6 +210,40 @@ class Capacity:
         if is_sqs and not self._limits.is_set("in_flight_per_queue_max"):
             return SQS_IN_FLIGHT_DEFAULT - len(queue.in_flight)
         return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
+
+
+def total_usage(store: QueueStore) -> dict[str, int]:
+    """Returns the usage of the limits for all messages, by name."""
+    in_memory = store.bytes - store.large_bytes
+    return {"disk_bytes_max": store.bytes, "memory_bytes_max": in_memory, "bytes_max": store.bytes}
+
+
+def exceeded_total(result: CommandResult) -> str | None:
+    """Returns the name of the limit for all messages that has rejected a command, or None."""
+    detail = result.get("detail", "")
+    return detail.split("`")[1] if detail.startswith(TOTAL_EXCEEDED) else None
+
+
+def largest_queue(store: QueueStore, limit: str) -> str | None:
+    """Returns the queue that uses most of a limit for all messages, or None. Visits all queues.
+
+    A queue does not count its memory, so the number of its messages stands for that.
+    """
+    size = len if limit == "memory_bytes_max" else attrgetter("bytes")
+    queue = max(store.queues.values(), key=size, default=None)
+    return queue.name if queue else None
+
+
+def report_disk(context: ApplyContext, command: ReportDisk) -> CommandResult:
+    context.events.append((DISK_TOPIC, (command.node, command.is_short, context.time_ms)))
+    return {"ok": True}
+
+
+def unset_max_bytes(limits: Limits, version: int) -> int:
+    """Returns the size that a queue without its own `max_bytes` can reach."""
+    if version < DISK_LIMIT_SINCE:
+        return BYTES_DEFAULT
+    return min(limits.value("disk_bytes_max", version), limits.value("bytes_max", version))
 
 
 def too_many_in_flight(queue: Queue) -> ErrorResult:

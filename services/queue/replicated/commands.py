@@ -82,6 +82,16 @@ class ReachDate(Command[CommandResult], frozen=True):
     wall_ms: int
 
 
+class ReportDisk(Command[CommandResult], frozen=True):
+    """Tells all nodes whether a node is short of disk space (`local.disk_guard`). It changes no replicated state."""
+
+    OP: ClassVar[str] = "report_disk"
+    SINCE: ClassVar[int] = 14
+    #: Empty if the proposer only wants to wait for the earlier entries.
+    node: str
+    is_short: bool
+
+
 class Dequeue(Command[DequeueResult], frozen=True):
     """Delivers up to `max` messages. Each stays hidden until an ack, a nack or the end of `visibility_ms`."""
 

@@ -8,3 +8,7 @@ ReadyEvent = int
 #: This event makes the leader look up the earliest date again. It is emitted when dates are added or reached. Its
 #: body is None.
 DATES_TOPIC = "queue.dates"
+
+#: The topic of a `DiskEvent`, which has the two fields of a `ReportDisk` and the cluster time of its entry.
+DISK_TOPIC = "queue.disk"
+DiskEvent = tuple[str, bool, int]

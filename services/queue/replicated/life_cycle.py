@@ -166,7 +166,7 @@ def _forward_dead_letter(
     before = dead.details or NO_DETAILS
     dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
     details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
-    if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
+    if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes, context.version):
         return False
     # The moved message keeps its enqueue time, but gets the full TTL of the new queue.
     ttl_ms = to.settings.message_ttl_ms

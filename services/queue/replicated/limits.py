@@ -6,6 +6,7 @@ per-queue settings of `/queue/config`.
 """
 
 from mufakat_server.services.base.replicated.limits import Limit
+from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 
 # Limits of the Raft group
 
@@ -26,6 +27,16 @@ LARGE_PAYLOAD_BYTES = 512
 
 #: From this log version on, the ids in a deduplication window are stored as hashes.
 HASHED_IDS_SINCE = 9
+#: From this log version on, memory and disk have separate limits, an unset `max_bytes` follows the disk limit, and
+#: nearly empty queues have a reserve.
+DISK_LIMIT_SINCE = PAYLOAD_FILES_SINCE
+
+#: Sends to nearly empty queues may exceed each limit for all messages by its *reserve*. The reserve is the limit
+#: divided by `RESERVE_DIVISOR`, within these bounds. The lower bound has room for the largest request.
+RESERVE_DIVISOR, RESERVE_BYTES_MIN, RESERVE_BYTES_MAX = 16, 8 << 20, 64 << 20
+#: A queue is *nearly empty* while its messages, without dead letters, take at most `NEARLY_EMPTY_BYTES`, and at
+#: most the limit divided by `NEARLY_EMPTY_DIVISOR`.
+NEARLY_EMPTY_BYTES, NEARLY_EMPTY_DIVISOR = 1 << 20, 64
 
 LIMITS = (
     Limit(
@@ -33,13 +44,26 @@ LIMITS = (
         "Number of queues. An empty, unconfigured queue is deleted after a day without use.",
     ),
     Limit(
-        "bytes_max", 1 << 30, 1 << 20, 1 << 40,
+        "disk_bytes_max", 2 << 30, 1 << 20, 1 << 40,
         "Bytes of all messages: payloads and headers, 300 for each message, 100 more with headers, 200 for its "
         "message group and 300 for its `dedup_id`.",
+        since=DISK_LIMIT_SINCE, split_from="bytes_max",
+    ),
+    Limit(
+        "memory_bytes_max", 1 << 30, 1 << 20, 1 << 40,
+        "The part of those bytes that stays in memory: all except the payloads of 512 bytes or more.",
+        since=DISK_LIMIT_SINCE, split_from="bytes_max",
+    ),
+    Limit(
+        "bytes_max", 1 << 30, 1 << 20, 1 << 40,
+        "Bytes of all messages. If set, it is also the default of `disk_bytes_max` and `memory_bytes_max`. "
+        "Otherwise it follows `disk_bytes_max`, once all nodes support that limit.",
+        successor="disk_bytes_max",
     ),
     Limit(
         "dead_bytes_max", 128 << 20, 0, 1 << 40,
-        "Bytes of all dead letters, at most half of `bytes_max`. Above this limit, the oldest are dropped.",
+        "Bytes of all dead letters, at most half of the lowest limit for all messages. Above this limit, the oldest "
+        "are dropped.",
         "forgets",
     ),
     Limit(
@@ -67,7 +91,7 @@ RECEIVE_RETRY_MS = 300_000
 MESSAGES_DEFAULT = 10_000_000
 BYTES_DEFAULT = 1 << 30
 
-#: Highest configurable `max_messages` and `max_bytes`. The `bytes_max` of the Raft group applies as well.
+#: Highest configurable `max_messages` and `max_bytes`. The limits for all messages apply as well.
 MESSAGES_PER_QUEUE_MAX = 1_000_000_000
 BYTES_PER_QUEUE_MAX = 1 << 40
 

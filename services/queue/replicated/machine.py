@@ -30,9 +30,10 @@ from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
 from . import commands, delays, expiry, life_cycle, snapshots, sweeps
 from .arrivals import PLAIN, NewMessages
-from .capacity import Capacity
+from .capacity import Capacity, report_disk, total_usage
 from .dequeuing import Dequeuer, with_content, without_content
 from .limits import (
+    DISK_LIMIT_SINCE,
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
     DUE_PER_ENTRY_MAX,
@@ -62,6 +63,7 @@ from .store import QueueStore
 
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
+    commands.ReportDisk,
 ))  # fmt: skip
 
 
@@ -73,6 +75,7 @@ class QueueMachine:
         commands.AckThen, commands.Nack, commands.GiveBack, commands.Extend, commands.Reject, commands.Cancel,
         commands.Configure, commands.Redrive, commands.Purge, commands.Delete, commands.Receive, Schedule, Unschedule,
         Fire, Move, MoveOn, CancelMove, StartSweep, ContinueSweep, commands.ChangeDelay, commands.ReachDate,
+        commands.ReportDisk,
     )  # fmt: skip
     CAPACITY = Capacity
 
@@ -105,6 +108,7 @@ class QueueMachine:
             commands.Delete.handled_by(lambda context, command: sweeps.delete(store, context, command)),
             commands.ChangeDelay.handled_by(lambda context, command: delays.change_delay(store, context, command)),
             commands.ReachDate.handled_by(lambda context, command: delays.reach_date(store, context, command)),
+            commands.ReportDisk.handled_by(report_disk),
             Schedule.handled_by(lambda context, command: schedule(store, command)),
             Unschedule.handled_by(lambda context, command: unschedule(store, command)),
             Fire.handled_by(lambda context, command: fire(store, capacity, context, command)),
@@ -217,7 +221,7 @@ class QueueMachine:
         store = self.store
         return {
             "queues_max": len(store.queues),
-            "bytes_max": store.bytes,
+            **total_usage(store),
             "dead_bytes_max": store.dead_bytes,
             "in_flight_per_queue_max": max([len(each.in_flight) for each in store.queues.values()], default=0),
             "dedup_bytes_max": store.dedup_bytes,
@@ -289,10 +293,13 @@ class QueueMachine:
         # Consecutive messages of one queue are added together.
         runs = [(name, list(run)) for name, run in groupby(messages, itemgetter(0))]
         wanted: dict[str, tuple[int, int]] = {}
+        large_bytes = 0
         for name, run in runs:
             count, size = wanted.get(name, (0, 0))
-            wanted[name] = (count + len(run), size + sum([len(new[1]) for new in run]))
-        error = self._capacity.check(wanted)
+            lengths = [len(new[1]) for new in run]
+            wanted[name] = (count + len(run), size + sum(lengths))
+            large_bytes += sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
+        error = self._capacity.check(wanted, large_bytes)
         if error is not None:
             return {**error}
         ids = [str(each) for name, run in runs for each in self.store.add(context, self.store.queue(name), run)]
@@ -448,8 +455,10 @@ class QueueMachine:
         changes = {
             field: value
             for field in queue.settings.__struct_fields__
-            if (value := getattr(command, field)) is not None
+            if (value := getattr(command, field, None)) is not None
         }
+        if command.max_bytes is not None and context.version >= DISK_LIMIT_SINCE:
+            changes["is_max_bytes_set"] = True
         self.store.set(queue, msgspec.structs.replace(queue.settings, **{**changes, "labels": labels}))
         if was_paused and queue.ready > queue.held_up:
             self.store.announce_ready(context, queue, queue.ready - queue.held_up)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from mufakat_server.raft.storage.payload_refs import PayloadRef
 
-from .limits import DELIVERY_BYTES_MAX
+from .limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message
 from .query_results import (
     DescribeResult,
@@ -45,14 +45,16 @@ HELD_UP = -1
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
 
-def describe(store: QueueStore, name: str, now_ms: int) -> DescribeResult:
-    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty."""
+def describe(store: QueueStore, name: str, now_ms: int, max_bytes: int = BYTES_DEFAULT) -> DescribeResult:
+    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty.
+    `max_bytes` is shown if the queue has no such setting of its own."""
     queue = store.queues.get(name)
-    return {"exists": queue is not None, **_described(store, Queue(name) if queue is None else queue, now_ms)}
+    described = _described(store, Queue(name) if queue is None else queue, now_ms, max_bytes)
+    return {"exists": queue is not None, **described}
 
 
-def rows(store: QueueStore, names: Iterable[str], now_ms: int) -> Iterator[QueueResult]:
-    return (_described(store, store.queues[name], now_ms) for name in names if name in store.queues)
+def rows(store: QueueStore, names: Iterable[str], now_ms: int, max_bytes: int) -> Iterator[QueueResult]:
+    return (_described(store, store.queues[name], now_ms, max_bytes) for name in names if name in store.queues)
 
 
 def has_ready(store: QueueStore, name: str) -> bool:
@@ -142,7 +144,7 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     return min(store.messages[head].ready_ms for head in heads)
 
 
-def _described(store: QueueStore, queue: Queue, now_ms: int) -> QueueResult:
+def _described(store: QueueStore, queue: Queue, now_ms: int, max_bytes: int) -> QueueResult:
     counters = queue.counters
     return {
         "queue": queue.name,
@@ -166,17 +168,17 @@ def _described(store: QueueStore, queue: Queue, now_ms: int) -> QueueResult:
         "purged_total": counters.purged,
         "moved_total": counters.moved,
         "skipped_runs_total": counters.skipped_runs,
-        "settings": _settings(queue.settings),
+        "settings": _settings(queue.settings, max_bytes),
     }
 
 
-def _settings(settings: QueueSettings) -> SettingsResult:
+def _settings(settings: QueueSettings, max_bytes: int) -> SettingsResult:
     """Returns the settings with the names and units of `/queue/config`."""
     return {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
         "max_messages": settings.max_messages,
-        "max_bytes": settings.max_bytes,
+        "max_bytes": settings.max_bytes if settings.has_max_bytes else max_bytes,
         "message_ttl": settings.message_ttl_ms / 1000 or None,
         "paused": settings.paused,
         "max_dead": settings.max_dead,

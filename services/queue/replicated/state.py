@@ -29,6 +29,7 @@ from .limits import (
     DEAD_TTL_MS_DEFAULT,
     DEDUP_WINDOW_MS_DEFAULT,
     DELIVERIES_MAX_DEFAULT,
+    DISK_LIMIT_SINCE,
     LABEL_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     MESSAGES_DEFAULT,
@@ -92,6 +93,13 @@ class QueueSettings(msgspec.Struct, frozen=True):
     dead_letter_queue: str = ""
     #: User-defined metadata.
     labels: Labels = ()
+    #: True if `max_bytes` was set in log version `DISK_LIMIT_SINCE` or later. Older versions did not record that.
+    is_max_bytes_set: bool = False
+
+    @property
+    def has_max_bytes(self) -> bool:
+        """False if the queue follows the disk limit. A `max_bytes` that an older version set to its default does."""
+        return self.is_max_bytes_set or self.max_bytes != BYTES_DEFAULT
 
     @property
     def is_sqs(self) -> bool:
@@ -234,13 +242,14 @@ class Queue:
         """The size that the statistics report. For logs of an old release, a subclass counts only the payloads."""
         return self.bytes
 
-    def exceeded_limit(self, count: int, size: int) -> Limit | None:
+    def exceeded_limit(self, count: int, size: int, version: int) -> Limit | None:
         """Returns the limit that `count` more messages with `size` payload bytes would exceed, or None."""
         settings = self.settings
         if self.ready + len(self.in_flight) + len(self.delayed) + count > settings.max_messages:
             return "max_messages"
         if self.bytes - self.dead_bytes + size + count * MESSAGE_OVERHEAD_BYTES > settings.max_bytes:
-            return "max_bytes"
+            # An unset `max_bytes` needs no check of its own, because the disk limit bounds the sum of all queues.
+            return "max_bytes" if version < DISK_LIMIT_SINCE or settings.has_max_bytes else None
         return None
 
     def expires_ms(self, message: Message) -> int:

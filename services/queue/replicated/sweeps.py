@@ -55,7 +55,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Sweep
         if dead.serial(message_id) >= before_id or store.is_purged(message_id, dead):
             skipped, after_id = skipped + 1, message_id
             continue
-        if is_limited and (limit := queue.exceeded_limit(1, _redriven_bytes(dead))):
+        if is_limited and (limit := queue.exceeded_limit(1, _redriven_bytes(dead), context.version)):
             break
         expires_ms = context.time_ms + ttl_ms if ttl_ms else 0
         fresh = msgspec.structs.replace(

@@ -88,12 +88,12 @@ def _fired(
     context.spend(len(firing.due))
     for due_ms, due_headers in zip(firing.due, headers, strict=True):
         details = details_of(fields, (spec.group, spec.dedup_id, True, due_headers), context.version)
-        size = len(spec.payload) + (0 if details is None else details.counted_bytes)
+        details_bytes = 0 if details is None else details.counted_bytes
         if spec.dedup_id and first_with(store, spec.queue, spec.dedup_id) is not None:
             outcome, skipped = "skipped", skipped + 1
             if context.version >= SKIPPED_RUNS_SINCE:
                 store.queues[spec.queue].counters.skipped_runs += 1
-        elif capacity.check_one(spec.queue, size) is not None:
+        elif capacity.check_one(spec.queue, len(spec.payload), details_bytes) is not None:
             refused += not (outcome == "refused" and last_ms == due_ms)
             return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused, skipped)
         else:

@@ -54,6 +54,26 @@ def findings(
     return "\n".join(each.what for each in found)
 
 
+def test_full_disk_limit_is_reported_once_with_the_largest_queue():
+    row = {"dead": 0, "ready": 1, "in_flight": 0, "delayed": 0, "settings": {"max_bytes": 1_000}}
+    queues = [{**row, "queue": "mail", "bytes": 50}, {**row, "queue": "reports", "bytes": 850}]
+    limit = {"used": 900, "value": 1_000, "when_full": "rejects"}
+    of_queue = {"disk_bytes_max": limit, "bytes_max": {**limit, "follows": "disk_bytes_max"}}
+    limits = {"a": {"groups": {"queue": of_queue}}}
+
+    found = findings_of(dict.fromkeys(NODES, status()), {"a": elections()}, queues, LOCAL, ("lock",), limits)
+
+    assert [each.what for each in found] == [
+        "`queue` uses 900 of 1000 (limit `disk_bytes_max`). The largest queue is `reports`."
+    ]
+
+
+def test_small_disk_is_reported_before_the_queues_reject_sends():
+    disk = {"free_bytes": 300 << 20, "total_bytes": 1 << 30, "margin_bytes": 256 << 20}
+
+    assert findings(b=status(disk=disk)).startswith("The disk of b is nearly full")
+
+
 def test_healthy_cluster_has_no_findings():
     assert "" == findings()
 

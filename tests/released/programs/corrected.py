@@ -10,6 +10,7 @@ _REMEMBERED = "`up` after `down` began with no data where it was not told the sa
 _SUPPORTED = "The command was refused, because the cache had only strings in one database. It now works as in Redis."
 _LARGER = "A value of 1.2 MB was rejected, and is now stored. MUFAKAT_VALUE_BYTES_MAX still sets a lower limit."
 _HELP_ONLY = "The help now shows the default that nodes use. With only a maximum set, the minimum is still 400."
+_FOLLOWS = "An unset `max_bytes` now follows the disk limit of the group, which is higher."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -22,6 +23,25 @@ CORRECTED: dict[str, str] = {
         f"{program}: POST /cache/put key val: {difference}": _LARGER
         for program in ("fc3f489.requests", "a6f0564.nodes")
         for difference in (".status was 413", ".answer.ok was false", ".answer.reason is", ".answer.detail is")
+    },
+    **{
+        f"{request}settings.max_bytes was 1073741824, and is 2147483648": _FOLLOWS
+        for request in (
+            "fc3f489.requests: GET /queue/stats queue: .answer.",
+            "fc3f489.requests: GET /queue/list prefix limit: .answer.queues[0].",
+            "fc3f489.requests: GET /queue/list after: .answer.queues[0].",
+            "a6f0564.queues: GET /queue/stats: .answer.",
+            "a6f0564.queues: GET /queue/list prefix limit: .answer.queues[0].",
+            "a6f0564.queues: GET /queue/list prefix after: .answer.queues[0].",
+            "a6f0564.queues: GET /queue/list prefix after: .answer.queues[1].",
+            "a6f0564.library: Queue.stats: .",
+            "a6f0564.plain: Queue.stats: .",
+            "34a1b20.queues: GET /queue/stats queue: .answer.",
+            "34a1b20.queues: GET /queue/list prefix: .answer.queues[0].",
+            "34a1b20.queues: GET /queue/list contains sort totals: .answer.queues[0].",
+            "34a1b20.schedules: GET /queue/stats queue: .answer.",
+            "8ce8e026.queues: GET /queue/stats queue: .answer.",
+        )
     },
     "fc3f489: .up.--topology": _REMEMBERED,
     "fc3f489: .up.--port-offset": _REMEMBERED,

@@ -105,6 +105,8 @@ def test_the_defaults_are_frozen():
         },
         "queue": {
             "queues_max": 10_000,
+            "disk_bytes_max": 2 << 30,
+            "memory_bytes_max": 1 << 30,
             "bytes_max": 1 << 30,
             "dead_bytes_max": 128 << 20,
             "in_flight_per_queue_max": 100_000,

@@ -124,7 +124,8 @@ async def test_status_reports_the_node_and_each_group():
     of_the_node = {
         "members": {"node1": "127.0.0.1:8001", "node2": "127.0.0.1:8002", "node3": "127.0.0.1:8003"},
         "version": VERSION, "uptime_s": 2.5, "cluster": "c-1", "pid": os.getpid(),
-        "data_dir": os.path.join(os.getcwd(), "some/where"), "disk": {"free_bytes": 5, "total_bytes": 9},
+        "data_dir": os.path.join(os.getcwd(), "some/where"),
+        "disk": {"free_bytes": 5, "total_bytes": 9, "margin_bytes": 0},
     }  # fmt: skip
     expected = {
         "role_name": "follower", "term": 7, "vote": None, "leader": "node2", "commit_index": 120,

@@ -62,6 +62,7 @@ EXAMPLES: list[tuple[Command, str]] = [
     (queue.Cancel((7,)), "queue.cancel message 7"),
     (queue.Configure("q", dead_letter_queue=S, labels=((S, S),)), "queue.config q"),
     (queue.ReachDate(5), "queue.release_due_messages"),
+    (queue.ReportDisk("node1", True), "queue.report_disk node1"),
     (queue.ChangeDelay("q", 1, 2), "queue.change_delay q"),
     (queue.Redrive("q"), "queue.redrive q"),
     (queue.Purge("q", (1,)), "queue.purge q"),
@@ -102,7 +103,10 @@ EXAMPLES: list[tuple[Command, str]] = [
     (lines.SetSubscriptions("node2", ((PATTERN, B, 1), (BLOCKED, B, 1))), "redis.subscriptions node2"),
 ]
 #: The descriptions with a subject that every reader may see.
-PUBLIC = {"log version 12", "lock.drop_waiters node2", "redis.subscriptions node2", "redis.publish (key event)"}
+PUBLIC = {
+    "log version 12", "lock.drop_waiters node2", "queue.report_disk node1", "redis.subscriptions node2",
+    "redis.publish (key event)",
+}  # fmt: skip
 
 
 def encoded(command: Command) -> bytes:

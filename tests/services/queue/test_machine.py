@@ -68,7 +68,7 @@ class TestLimits:
                 EnqueueBatch((("small", b"1", 0, 0, 0), ("few", b"2", 0, 0, 0))), Configure("third"),
             )
         ]  # fmt: skip
-        queue.machine.limits.set([("bytes_max", 602)])
+        queue.machine.limits.set([("bytes_max", 301)])
         answers.append(queue(Enqueue("small", b"12")))
 
         assert [answer["reason"] for answer in answers] == ["quota"] * 7

@@ -36,7 +36,8 @@ export function LimitWarnings({ site, group }) {
   const options = { group, every: WARNINGS_AGAIN_MS, isOptional: true };
   const { answer } = useAnswer(site, site.may("cluster") ? "admin.limits" : null, { group }, options);
   const high = limitsOf(answer, group).filter(
-    ([name, limit]) => limit.used && percentOf(limit) >= HIGH_PERCENT && whenFull(group, name, limit) in AT_LIMIT);
+    ([name, limit]) => limit.used && !limit.follows && percentOf(limit) >= HIGH_PERCENT
+      && whenFull(group, name, limit) in AT_LIMIT);
   return high.map(([name, limit]) => html`<p class="summary warned" key=${name}>
     ${TITLES[group]}: ${count(percentOf(limit))} % of <code>${name}</code> is used. ${AT_LIMIT[whenFull(group, name, limit)]}${
       " "}<a href=${to("admin", { show: "limits" })}>See the limits</a></p>`);

@@ -1,0 +1,87 @@
+"""Tests on simulated nodes that a nearly full disk stops the sends at all nodes, but not the consumers."""
+
+import pytest
+
+from mufakat_server.services.queue.local.disk_guard import MARGIN_BYTES
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.monitoring.actions import call, leader_first, post, sqs
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def world():
+    with mufakat_world(seed=5, groups=("queue",)) as world:
+        world.until_all_serve()
+        world.sleep(3)
+        yield world
+        assert world.failures == []
+
+
+def shorten(world, node):
+    node.disk.free_bytes = MARGIN_BYTES - 1
+    world.sleep(6)
+
+
+def push(world, node="n1", key=None, **body):
+    headers = None if key is None else {"Idempotency-Key": key}
+    return world.run(post(world, node, "/queue/push", headers, queue="q", payload=1, **body))
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
+def test_sends_stop_at_all_nodes_until_the_space_returns(world, position):
+    short = leader_first(world, "queue")[position]
+    push(world)
+    shorten(world, short)
+    world.sleep(30)
+
+    rejected = [push(world, name, key="k") for name in world.nodes]
+    call(world, "/queue/ack", msg_id=call(world, "/queue/deq", queue="q")["msg_id"])
+    call(world, "/queue/purge", queue="q")
+    world.heal()
+    world.sleep(1)
+
+    assert all(each["reason"] == "quota" and f"disk of {short.name}" in each["detail"] for each in rejected)
+    assert push(world, key="k") == {"ok": True, "msg_id": "2"}
+
+
+def test_every_kind_of_send_is_rejected(world):
+    url = world.run(sqs(world, "n1", "CreateQueue", QueueName="q"))["QueueUrl"]
+    push(world)
+    held = call(world, "/queue/deq", queue="q", visibility=600)["msg_id"]
+    shorten(world, world.nodes["n2"])
+    call(world, "/queue/schedule", name="s", queue="q", payload=1, every=1)
+    world.sleep(3)
+
+    responses = [
+        push(world, dedup_id="new"),
+        push(world, not_before="2000-01-01T00:00:00Z"),
+        world.run(post(world, "n1", "/queue/enq_batch", messages=[{"payload": 1}])),
+        world.run(post(world, "n1", "/queue/ack", msg_id=held, then=[{"payload": "larger"}])),
+        world.run(sqs(world, "n1", "SendMessage", QueueUrl=url, MessageBody="1")),
+    ]
+
+    assert all("is nearly full" in str(each) for each in responses), responses
+    assert world.leader("queue").context.nodes["queue"].machine.inner.store.next_id == 2
+    call(world, "/queue/ack", msg_id=held, then=[{"payload": 2}])
+
+
+def test_retry_of_an_executed_send_gets_its_response(world):
+    leader, follower, _ = leader_first(world, "queue")
+    first = [push(world, leader.name, key="k"), push(world, leader.name, dedup_id="d")]
+    shorten(world, leader)
+
+    again = [push(world, follower.name, key="k"), push(world, follower.name, dedup_id="d")]
+
+    assert again == [{**first[0], "replayed": True}, {**first[1], "duplicate": True}]
+
+
+def test_sends_resume_after_the_node_with_the_short_disk_has_stopped(world):
+    leader, short, _ = leader_first(world, "queue")
+    shorten(world, short)
+    assert not push(world, leader.name)["ok"]
+
+    short.kill()
+    world.sleep(16)
+
+    assert push(world, leader.name)["ok"]
