@@ -7,6 +7,7 @@ rules:
 - Each log entry frees up to `SWEPT_PER_ENTRY_MAX` expired or invalidated lines, however small its command is.
 """
 
+from collections.abc import Iterable
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.line import Line
@@ -44,6 +45,11 @@ class _Version0Lines(RecentLines):
         size = self.bytes + _characters(line) - (0 if before is None else _characters(before))
         super().put(line, before)
         self.bytes = size
+
+    def restore(self, batches: Iterable[list[Line]]) -> list[Line]:
+        lines = super().restore(batches)
+        self.bytes = sum(map(_characters, lines))
+        return lines
 
     def remove(self, line: Line) -> None:
         super().remove(line)

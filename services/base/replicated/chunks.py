@@ -9,12 +9,15 @@ A chunk is a msgpack list. Each item has one of these forms:
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from mufakat_server.common.wire import pack, pack_large, unpack, unpack_large
+from mufakat_server.common.wire import pack, pack_large, unpack, unpack_large, unpacker
 
 #: A chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
 #: From this log version on, a record may have any size. It is split into parts of `PART_BYTES`.
 SPLIT_RECORDS_SINCE, PART_BYTES = 9, 512 << 10
+
+#: Several times as fast as `unpack` for a small record.
+_unpack_record = unpacker(Any)
 
 
 class PackedRecord(bytes):
@@ -60,6 +63,6 @@ def records_in(chunks: Iterable[bytes]) -> Iterator[Any]:
                 yield unpack_large(begun)
                 begun.clear()
             else:
-                yield unpack(item)
+                yield _unpack_record(item)
     if begun:
         raise ValueError("the snapshot ends in the middle of a record")

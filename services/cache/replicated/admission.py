@@ -19,7 +19,7 @@ from msgspec import Struct, field
 from .commands import BOOKKEEPING, DRAINING, ENQUEUING
 from .eviction_policies import CATEGORIES, RESERVE_DIVISOR, Policy
 from .limits import TAG_OVERHEAD_BYTES
-from .line import Line
+from .line import Line, counted_bytes_of
 from .results import WriteResult
 
 #: The names of the limits, in the order of `Usage.total`.
@@ -49,6 +49,14 @@ class Usage(Struct, array_like=True):
         self.bytes[category] += size
         if line.tags:
             self.tags[category] += sign * len(line.tags)
+        return size
+
+    def add_all(self, lines: list[Line]) -> int:
+        """Works like `add` for lines of the same category, but faster."""
+        category, size = lines[0].category, counted_bytes_of(lines)
+        self.lines[category] += len(lines)
+        self.bytes[category] += size
+        self.tags[category] += sum([len(line.tags) for line in lines if line.tags])
         return size
 
     def total(self, selected: tuple[bool, ...]) -> list[int]:

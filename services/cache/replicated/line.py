@@ -1,39 +1,12 @@
-"""Defines cache lines (keys with their values), the events of the state machine, and the snapshot format of lines.
-
-A snapshot has these rows:
-
-    ["machine", time_ms, evicted, expired]
-    ["clocks", outages_ms, offsets]                             see `SetClocks`
-    ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
-    ["key_events", flags]                                       see `SetKeyEvents`
-    ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
-    ["commit", ...], ["removals", ...], ["script", ...]         see `SenderResults`, `Removals`, `Scripts`
-    ["subscriptions", ...], ["piece", ...]                      see `Subscriptions`, `Uploads`
-    ["replies", ...], ["large", ...]                            see `KeptReplies`, `LargeCommitState`
-    ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
-    ["directory", node, state, node, state, ...]                the nodes that cache a line, with their MESI states;
-                                                                lines refer to these rows by number, from 0
-    ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]
-    ["pinned", ...]                                             like "line", for a pinned line; after all "line" rows
-    ["expiry", expiry_date_ms, is_lock, ...]                    wraps a "line" or "pinned" row. Without it, a line has
-                                                                no date, and a pinned string that expires is a lock
-    ["category", number, ...]                                   wraps one of the last three rows, unless the line has
-                                                                its `basic_category`
-    ["elements", keys, values]                                  part of a Redis list, hash, etc.; belongs to the next
-                                                                "pinned" row, whose `value` is then the type's name
-"""
-
-from collections.abc import Iterable, Iterator
-from sys import intern
-from typing import Any
+"""Defines cache lines (keys with their values) and the events of the state machine."""
 
 import msgspec
 
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .collection import Collection
-from .directory import Directories, Directory
-from .eviction_policies import PLAIN, basic_category
+from .directory import Directory
+from .eviction_policies import PLAIN
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
 
 
@@ -76,6 +49,17 @@ class Line(msgspec.Struct, frozen=True, gc=False):
             size += LINE_TAG_OVERHEAD_BYTES * len(self.tags)
             size += len(tags) if tags.isascii() else sum(map(text_bytes, self.tags))
         return size
+
+
+def counted_bytes_of(lines: list[Line]) -> int:
+    """Returns the sum of `Line.counted_bytes`, without a call for each ordinary line."""
+    sizes = [
+        LINE_OVERHEAD_BYTES + len(line.key) + len(line.value)
+        if line.key.isascii() and not line.tags
+        else line.counted_bytes
+        for line in lines
+    ]
+    return sum(sizes)
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
@@ -134,56 +118,3 @@ class Statistics(msgspec.Struct, frozen=True):
     #: Number of distinct tags in use.
     tags: int = 0
     fill_leases: int = 0
-
-
-def encode_lines(
-    directories: list[Directory], lines: Iterable[Line], pinned: list[Line]
-) -> Iterator[list[Any]]:
-    """Yields the snapshot rows of all lines. `directories` lists the directories that they use, in a fixed order."""
-    number_of: dict[Directory, int] = {}
-    for number, directory in enumerate(directories):
-        number_of[directory] = number
-        yield ["directory", *(text for holder in directory.holders for text in holder)]
-    for table, rows in (("line", lines), ("pinned", pinned)):
-        for line in rows:
-            number = number_of[line.directory]
-            times = (line.version, line.touched, line.expires_at, line.sweep_at)
-            value = line.value
-            if isinstance(value, Collection):
-                yield from (["elements", *page] for page in value.rows())
-            row = [table, line.key, value if isinstance(value, bytes) else value.kind, *times, number, *line.tags]
-            is_like_lock = table == "pinned" and line.expires_at is not None and isinstance(value, bytes)
-            is_plain = line.expiry_date_ms is None and line.is_lock == is_like_lock
-            row = row if is_plain else ["expiry", line.expiry_date_ms, line.is_lock, *row]
-            basic = basic_category(line.expires_at, is_pinned=table == "pinned", is_lock=line.is_lock)
-            yield row if line.category == basic else ["category", line.category, *row]
-
-
-def decode_lines(records: Iterable[list[Any]], registry: Directories) -> Iterator[Line]:
-    """Decodes the rows of `encode_lines`. Interns the directories in `registry`."""
-    directories: list[Directory] = []
-    elements = Collection("")
-    for table, *row in records:
-        date_ms, is_lock, category = None, None, None
-        if table == "category":
-            category, table, *row = row
-        if table == "expiry":
-            date_ms, is_lock, table, *row = row
-        if table in ("line", "pinned"):
-            key, value, version, touched, expires_at, sweep_at, number, *tags = row
-            if isinstance(value, str):
-                value, elements = Collection(intern(value), elements.root), Collection("")
-            holders = directories[number]
-            carried = tuple(map(intern, tags)) if tags else ()
-            if is_lock is None:
-                is_lock = table == "pinned" and expires_at is not None and isinstance(value, bytes)
-            if category is None:
-                category = basic_category(expires_at, is_pinned=table == "pinned", is_lock=is_lock)
-            times = version, touched, expires_at, sweep_at
-            yield Line(key, value, *times, holders, carried, date_ms, is_lock, category)
-        elif table == "elements":
-            elements = elements.splice(elements.count, elements.count, *row)
-        elif table == "directory":
-            directories.append(registry.of(zip(row[::2], row[1::2], strict=True)))
-        else:
-            raise ValueError(f"a cache snapshot has no table {table!r}")

@@ -131,7 +131,7 @@ class CacheMachine:
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": leases}
 
     def snapshot(self, version: int = 0) -> Iterator[list[Any]]:
-        return snapshots.snapshot(self.store)
+        return snapshots.snapshot(self.store, version)
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         snapshots.restore(self.store, records)

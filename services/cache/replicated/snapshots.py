@@ -1,27 +1,37 @@
-"""Writes and loads snapshots of the cache. `services.cache.replicated.line` lists their rows."""
+"""Writes and loads snapshots of the cache. `services.cache.replicated.line_rows` lists their rows."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from operator import attrgetter
 from typing import Any
 
 from msgspec import convert
 
-from mufakat_server.common.structures.merge_sort import sorted_in_runs
+from mufakat_server.common.structures.merge_sort import sorted_in_parts
 
 from .commands import Offsets
-from .eviction_policies import PINNED, POLICIES
+from .eviction_policies import CATEGORIES, PINNED, POLICIES
 from .large_commit_state import LargeCommitState, Progress
-from .line import Line, decode_lines, encode_lines
+from .line import Line
+from .line_rows import COLUMNS_SINCE, LineDecoder, LineEncoder
 from .store import LineStore
 from .tables.lru_order import RECENCY
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
+_LINE_TABLES = frozenset({"lines", "line", "pinned", "expiry", "category"})
+#: A log entry handles its keys in sorted order. So sorting by log index, then by key, restores the order of writes.
+_WRITE_ORDER = attrgetter("version", "key")
 
 
-def snapshot(store: LineStore) -> Iterator[list[Any]]:
+def snapshot(store: LineStore, version: int) -> Iterator[list[Any]]:
     """Copies the references to all lines now, and returns an iterator that encodes them row by row."""
-    directories = sorted((d for d in store.directories if d.lines), key=lambda d: d.holders)
-    lines, pinned = store.lines.unpinned(), list(store.pinned.values())
+    encoder = LineEncoder(sorted((d for d in store.directories if d.lines), key=lambda d: d.holders))
+    if version >= COLUMNS_SINCE:
+        lines = encoder.column_rows(store.lines.unpinned_orders())
+    else:
+        lines = encoder.single_rows(store.lines.unpinned())
+    pinned = encoder.single_rows(list(store.pinned.values()))
     head: list[list[Any]] = [["machine", store.time_ms, store.evicted, store.expired]]
     if store.offsets or store.outages_ms:
         head.append(["clocks", store.outages_ms, [[node, *each] for node, each in store.offsets.items()]])
@@ -36,32 +46,63 @@ def snapshot(store: LineStore) -> Iterator[list[Any]]:
     )
     kept = chain(kept, store.subscriptions.rows(), store.uploads.rows(), store.replies.rows())
     kept = chain(kept, () if store.large is None else store.large.rows())
-    return chain(head, kept, encode_lines(directories, lines, pinned))
+    return chain(head, kept, encoder.directory_rows(), lines, pinned)
 
 
 def restore(store: LineStore, records: Iterable[list[Any]]) -> None:
-    """Loads the rows of `snapshot` into an empty store."""
+    """Loads the rows of `snapshot` into an empty store.
+
+    The event loop runs beside this function, so no single call into C may handle all lines.
+    """
     records = iter(records)
     table, store.time_ms, store.evicted, store.expired = next(records, (None, 0, 0, 0))
     if table != "machine":
         raise ValueError(f"a cache snapshot begins with the table 'machine', not {table!r}")
     dead: list[tuple[str, int]] = []
-    lines: list[Line] = []
-    for line in decode_lines(_without_head(store, records, dead), store.directories):
-        lines.append(line)
-        if line.category >= PINNED:
-            # This keeps the order of the snapshot, which differs from the LRU order.
-            store.pinned[line.key] = line
-        store.keys.add(line.key)
-        store.by_checksum.add(line.key)
+    keys: list[str] = []
+    tagged: list[Line] = []
+    by_sweep_time: defaultdict[int, list[Line]] = defaultdict(list)
+    for line in store.lines.restore(_in_lru_order(store, _without_head(store, records, dead))):
+        keys.append(line.key)
         line.directory.lines += 1
-    _restore_orders(store, lines, dead)
+        if line.sweep_at is not None:
+            by_sweep_time[line.sweep_at].append(line)
+        elif line.expires_at is not None:
+            store.late_locks.add((line.expires_at, line.key))
+        if line.tags:
+            tagged.append(line)
+    for part in sorted_in_parts(keys):
+        store.keys.add_all(part)
+    store.by_checksum.restore(keys)
+    while by_sweep_time:
+        sweep_at, lines = by_sweep_time.popitem()
+        for due in sorted_in_parts(lines, key=_WRITE_ORDER):
+            store.deadlines.add_all([line.key for line in due], sweep_at, [line.version for line in due])
+    store.tags.restore(dead, chain.from_iterable(sorted_in_parts(tagged, key=_WRITE_ORDER)))
+
+
+def _in_lru_order(store: LineStore, rows: Iterable[list[Any]]) -> Iterator[list[Line]]:
+    """Yields all lines, as short lists of one category. The lines of each category come in LRU order."""
+    decoder = LineDecoder(store.directories)
+    unsorted: list[list[Line]] = [[] for _ in CATEGORIES]
+    for row in rows:
+        if row[0] == "lines":
+            yield decoder.columns(row)
+        elif (line := decoder.single(row)) is not None:
+            unsorted[line.category].append(line)
+            if line.category >= PINNED:
+                # This keeps the order of the snapshot, which differs from the LRU order.
+                store.pinned[line.key] = line
+    for lines in unsorted:
+        yield from sorted_in_parts(lines, key=RECENCY)
 
 
 def _without_head(store: LineStore, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
     """Yields the rows of lines and directories. Collects invalidated tags in `dead`, and loads the other rows."""
     for record in records:
-        if record[0] == "dead":
+        if record[0] in _LINE_TABLES:
+            yield record
+        elif record[0] == "dead":
             dead.append((record[1], record[2]))
         elif record[0] in _LEASE_TABLES:
             store.fill_leases.restore_row(record)
@@ -93,22 +134,3 @@ def _without_head(store: LineStore, records: Iterator[list[Any]], dead: list[tup
             store.subscriptions.restore_row(record)
         else:
             yield record
-
-
-def _restore_orders(store: LineStore, lines: list[Line], dead: list[tuple[str, int]]) -> None:
-    """Rebuilds the LRU order, the deadlines and the tags.
-
-    A log entry handles its keys in sorted order. So sorting by log index, then by key, restores the order.
-    """
-    for line in sorted_in_runs(lines, key=RECENCY):
-        store.lines.put(line, None)
-    tagged = []
-    due = [line for line in lines if line.expires_at is not None or line.tags]
-    for line in sorted_in_runs(due, key=lambda line: (line.version, line.key)):
-        if line.sweep_at is not None:
-            store.deadlines.add(line.key, line.sweep_at, line.version)
-        elif line.expires_at is not None:
-            store.late_locks.add((line.expires_at, line.key))
-        if line.tags:
-            tagged.append(line)
-    store.tags.restore(dead, tagged)

@@ -1,6 +1,7 @@
 """Compares `ChunkedDict`, an insertion-ordered collection that is split into pieces, with a dict."""
 
 import random
+from itertools import pairwise
 
 import pytest
 
@@ -10,6 +11,7 @@ from mufakat_server.services.cache.replicated.tables import chunked_dict as long
 from mufakat_server.services.cache.replicated.tables.chunked_dict import (
     ChunkedDict,
     add_key,
+    add_keys,
     discard_key,
     pop_last_key,
 )
@@ -81,3 +83,20 @@ def test_small_set_grows_into_a_long_order():
     discard_key(texts, 2, "2")
     assert pop_last_key(texts) == "9"
     assert list(texts) == ["1", "3", "4", "5", "6", "7", "8"]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_keys_that_were_added_in_bulk_can_be_removed_by_their_index(seed: int):
+    """The batches and the pieces may both end among the keys of one index."""
+    rng = random.Random(seed)
+    indexes = sorted(rng.choices(range(30), k=60))
+    keys = [f"{number}" for number in range(60)]
+    texts: long_order.KeySet = {}
+    for start, end in pairwise([0, *sorted(rng.sample(range(1, 60), 12)), 60]):
+        texts = add_keys(texts, indexes[start:end], keys[start:end])
+    assert len(texts._chunks) > 5
+
+    for number in rng.sample(range(60), 60):
+        assert (list(texts), len(texts)) == (keys, len(keys))
+        discard_key(texts, indexes[number], f"{number}")
+        keys.remove(f"{number}")

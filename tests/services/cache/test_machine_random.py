@@ -22,6 +22,7 @@ from mufakat_server.services.cache.replicated.commands import (
     PutMany,
     ReturnLeases,
 )
+from mufakat_server.services.cache.replicated.line_rows import COLUMNS_SINCE
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES, Log, copy, lines_of, observable
 
@@ -324,7 +325,7 @@ def walk(chance: Random, met: set[str]) -> None:
         ended = {key for key, lease in leases.items() if lease[1] > log.time_ms and key not in twin.leases}
         assert ended <= set(log.ended()), "waiting callers were not notified"
         if number % 5 == 0:
-            restored = copy(log.machine, lines_max=LINES_MAX)
+            restored = copy(log.machine, COLUMNS_SINCE - number % 2, lines_max=LINES_MAX)
             assert observable(restored) == observable(log.machine)
             log.machine = restored
 

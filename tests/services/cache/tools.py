@@ -4,6 +4,7 @@ from copy import deepcopy
 from typing import Any
 
 from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.directory import STATES
 from mufakat_server.services.cache.replicated.line import Line, Transition
@@ -53,6 +54,9 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
     deadlines, leases, tags = store.deadlines, store.fill_leases, store.tags
     return {
         "snapshot": list(machine.snapshot()),
+        "columns": list(machine.snapshot(KNOWN)),
+        "keys": [(key, store.lines[key].version) for key in store.keys],
+        "expiring": (store.lines.expiring._counts.copy(), store.lines.expiring._sums_ms.copy()),
         "recency": [list(order) for order in store.lines._orders],
         "scan order": sorted(store.by_checksum.starting_at(0)),
         "pinned": (list(store.pinned), deepcopy(store.lines.usage)),
@@ -69,8 +73,8 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
     }
 
 
-def copy(machine: CacheMachine, **bounds: int) -> CacheMachine:
+def copy(machine: CacheMachine, version: int = KNOWN, /, **bounds: int) -> CacheMachine:
     """Returns a state machine restored from a serialized snapshot of `machine`."""
     restored = CacheMachine(**bounds)
-    restored.restore(unpack(pack(list(machine.snapshot()))))
+    restored.restore(unpack(pack(list(machine.snapshot(version)))))
     return restored

@@ -8,6 +8,8 @@ order, because it can be rebuilt from the keys.
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import compress
 from zlib import crc32
 
 #: All checksums are less than this number.
@@ -34,6 +36,22 @@ class ChecksumOrder:
         at = bisect_right(checksums, checksum)
         checksums.insert(at, checksum)
         keys.insert(at, key)
+
+    def restore(self, keys: Iterable[str]) -> None:
+        """Fills an empty order with distinct keys."""
+        checksums = [array("I") for _ in range(CHECKSUMS >> BUCKET_BITS)]
+        names: list[list[str]] = [[] for _ in checksums]
+        for key in keys:
+            checksum = crc32(key.encode())
+            number = checksum >> BUCKET_BITS
+            checksums[number].append(checksum)
+            names[number].append(key)
+        for number in compress(range(len(names)), names):
+            bucket = checksums[number]
+            # `sort` asks for the sort keys in list order. Computing them again would miss the CPU cache for each key.
+            names[number].sort(key=partial(next, iter(bucket)))
+            bucket[:] = array("I", sorted(bucket))
+            self._buckets[number] = bucket, names[number]
 
     def remove(self, key: str) -> None:
         """Removes a key, which must be present."""

@@ -7,7 +7,7 @@ log indexes. To remove a key, the caller passes the log index at which the key w
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Generic, TypeVar
 
@@ -51,6 +51,21 @@ class ChunkedDict(Generic[Value]):
                 chunk = self._begin(index)
         chunk[key] = value
         self.length += 1
+
+    def add_all(self, indexes: Sequence[int], keys: Sequence[str], values: Sequence[Value]) -> None:
+        """Works like `add` for each key, but faster."""
+        start = 0
+        while start < len(keys):
+            if indexes[start] > self._last and len(self._chunks[-1]) >= CHUNK_MAX:
+                self._chunks.append({})
+                self._starts.append(indexes[start])
+            chunk = self._chunks[-1]
+            # All keys of one log index must be in one chunk.
+            self._last = indexes[min(start + max(1, CHUNK_MAX - len(chunk)), len(keys)) - 1]
+            end = bisect_right(indexes, self._last, start)
+            chunk.update(zip(keys[start:end], values[start:end], strict=True))
+            start = end
+        self.length += len(keys)
 
     def renew(self, added: int, index: int, key: str, value: Value) -> None:
         """Works like `discard` followed by `add`, but faster. The key must be present, with a value."""
@@ -111,6 +126,17 @@ def add_key(texts: KeySet, index: int, key: str) -> KeySet:
         return texts
     texts[key] = None
     return texts if len(texts) < CHUNK_MAX else ChunkedDict(texts, index)
+
+
+def add_keys(texts: KeySet, indexes: Sequence[int], keys: Sequence[str]) -> KeySet:
+    """Works like `add_key` for each key, but faster."""
+    if not isinstance(texts, ChunkedDict):
+        if len(texts) + len(keys) < CHUNK_MAX:
+            texts.update(dict.fromkeys(keys))
+            return texts
+        texts = ChunkedDict(texts, indexes[0])
+    texts.add_all(indexes, keys, [None] * len(keys))
+    return texts
 
 
 def discard_key(texts: KeySet, index: int, key: str) -> None:

@@ -9,8 +9,9 @@ longer. Rounding the times in this way limits the number of buckets to about 2,0
 """
 
 import heapq
+from collections.abc import Sequence
 
-from .chunked_dict import KeySet, add_key, discard_key, pop_last_key
+from .chunked_dict import KeySet, add_key, add_keys, discard_key, pop_last_key
 
 #: The narrowest bucket spans 2**4 ms.
 _WIDTH_BITS_MIN = 4
@@ -42,6 +43,12 @@ class Deadlines:
             bucket = {}
             heapq.heappush(self.times, sweep_at)
         self._buckets[sweep_at] = add_key(bucket, index, key)
+
+    def add_all(self, keys: Sequence[str], sweep_at: int, indexes: Sequence[int]) -> None:
+        """Works like `add` for each key with its log index, but faster."""
+        if sweep_at not in self._buckets:
+            heapq.heappush(self.times, sweep_at)
+        self._buckets[sweep_at] = add_keys(self._buckets.get(sweep_at, {}), indexes, keys)
 
     def remove(self, key: str, sweep_at: int, index: int) -> None:
         """Removes the `key` that was added at log index `index`. Does nothing if `pop_due` has already removed it."""

@@ -1,6 +1,7 @@
 """Counts the cache lines that have an expiry, by Redis database, for `INFO`."""
 
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 
 from ...databases import ESCAPE, escaped
 from ..line import Line
@@ -21,6 +22,16 @@ class ExpiringLines:
         group = line.key[:_HEAD] if line.key[:1] == ESCAPE else "", line.is_lock
         self._counts[group] += sign
         self._sums_ms[group] += sign * expires_at
+
+    def add_all(self, lines: Iterable[Line]) -> None:
+        """Adds those of the lines that have an expiry."""
+        groups: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
+        for line in lines:
+            if line.expires_at is not None:
+                groups[line.key[:_HEAD] if line.key[:1] == ESCAPE else "", line.is_lock].append(line.expires_at)
+        for group, times in groups.items():
+            self._counts[group] += len(times)
+            self._sums_ms[group] += sum(times)
 
     def of(self, database: int, now_ms: int, outages_ms: int) -> tuple[int, int]:
         """Returns the number of lines with an expiry, and their mean time to live in milliseconds."""

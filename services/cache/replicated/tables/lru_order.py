@@ -4,7 +4,7 @@ Each category of lines (`eviction_policies`) has its own order. A log entry hand
 order is sorted by `RECENCY`. Orders can therefore be merged, and a restore can rebuild them.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import compress
 from operator import attrgetter
@@ -70,6 +70,30 @@ class RecentLines:
         if type(line.value) is Collection and line.value.kind == TIMED_HASH:
             self.field_deadlines.add(key, line.value)
 
+    def restore(self, batches: Iterable[list[Line]]) -> list[Line]:
+        """Fills an empty table, and returns all lines. A batch has the next lines of one category, in LRU order."""
+        restored: list[Line] = []
+        by_part: list[list[Line]] = [[] for _ in self.parts]
+        for lines in batches:
+            restored += lines
+            category = lines[0].category
+            if category >= PINNED:
+                for line in lines:
+                    self.put(line, None)
+                continue
+            for line in lines:
+                by_part[hash(line.key) & PART_MASK].append(line)
+            self._orders[category].add_all([line.touched for line in lines], [line.key for line in lines], lines)
+            self.bytes += self.usage.add_all(lines)
+            self.length += len(lines)
+            self.expiring.add_all(lines)
+        # Filling one dict at a time keeps it in the CPU cache.
+        for part, lines in zip(self.parts, by_part, strict=True):
+            for line in lines:
+                part[line.key] = line
+            lines.clear()
+        return restored
+
     def remove(self, line: Line) -> None:
         key, category = line.key, line.category
         del (self.pinned if category >= PINNED else self.parts[hash(key) & PART_MASK])[key]
@@ -83,7 +107,11 @@ class RecentLines:
 
     def unpinned(self) -> Iterator[Line]:
         """Copies the references to the lines that are not pinned. The iterator yields them in LRU order."""
-        return merge(*[order.values() for order in self._orders[:PINNED]], key=RECENCY)
+        return merge(*self.unpinned_orders(), key=RECENCY)
+
+    def unpinned_orders(self) -> list[list[Line]]:
+        """Returns the lines of each category that is not pinned, in LRU order."""
+        return [order.values() for order in self._orders[:PINNED]]
 
     def count_evictable(self, policy: Policy) -> int:
         return self.length - sum(compress(self.usage.lines, policy.protects))
