@@ -55,7 +55,7 @@ from .command import Command, CommandResult
 #:    12   cache: `RenewLeases`, `Incr.initial_ttl_ms`
 #:         lock: `keep_ms` of `CancelWaits` and `DropWaiters`; `Acquire.value`
 #:    13   cache: `Put.keep_copy`
-#:    14   queue: `PAYLOAD_FILES_SINCE`
+#:    14   cache: `COLUMNS_SINCE`. Queue: `ReportDisk`; the rules `PAYLOAD_FILES_SINCE` and `DISK_LIMIT_SINCE`
 KNOWN = 14
 #: From this version on, a snapshot refers to large payloads instead of containing them (`raft.payloads`).
 PAYLOAD_FILES_SINCE = 14

@@ -58,7 +58,9 @@ class PayloadLoader:
             listed = {*needed, *self._uncached(queue, count + AHEAD_MAX, bytes_max)}
             task = self._reading[queue] = self._background.start("read payloads", self._fill(sorted(listed)))
             task.add_done_callback(partial(self._on_read, queue))
-        unreadable = await asyncio.shield(task)
+        # Unlike awaiting the task, this does not cancel the shared read if the request is cancelled.
+        await asyncio.wait((task,))
+        unreadable = task.result()
         return [message_id for message_id, _ in needed if message_id in unreadable]
 
     async def load(self, listed: Sequence[Listed]) -> dict[int, bytes]:
