@@ -58,6 +58,7 @@ PARTS: dict[str, Sequence[Command]] = {
     "seeds": [
         module("tests.simulation --core --seed 61 --seeds 940"),
         module("tests.simulation --seed 8 --seeds 193"),
+        module("tests.simulation --payloads --seed 2 --seeds 199"),
         module("tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000"),
     ],
     "cache-seeds": [

@@ -11,7 +11,8 @@ from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, MEETINGS, OBSERVATIONS, SITUATIONS
 from tests.simulation.large_commits import LARGE_COMMITS
-from tests.simulation.plan import FAULT_WEIGHTS, MIXED, OUTSIDE_OF_LEASES, SERVICES, TRANSACTIONS, Plan
+from tests.simulation.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
+from tests.simulation.plan import FAULT_WEIGHTS, MODES, OUTSIDE_OF_LEASES, SERVICES, Plan
 from tests.simulation.planted import CORE, load_bugs
 from tests.simulation.run import Skipped, run_seed
 from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
@@ -24,6 +25,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--core", action="store_true", help="simulate only the Raft driver and core, instead of whole nodes")
     add("--transactions", action="store_true", help="run only the multi-key transactions of the cache, with faults")
     add("--mixed", action="store_true", help="mix eviction, expiry, tags, fills and log versions in the cache")
+    add("--payloads", action="store_true", help="keep most payloads of the queue on disk, and damage their files")
     add("--seed", type=int, help="the first seed; with --selftest, the stored seeds are then not used")
     add("--seeds", type=int, help="the number of seeds; with --selftest, the maximum for one bug")
     add("--workers", type=int, default=0, help="the number of processes; default: one for each CPU")
@@ -34,16 +36,15 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--without-clients", type=_numbers, default=frozenset(), help="skip these clients")
     add("--selftest", action="store_true", help="plant each bug and check that a seed catches it")
     add("--bug", action="append", choices=load_bugs(), metavar="NAME", help="with --selftest: only this bug")
-    add("--group", choices=(*SERVICES, TRANSACTIONS, MIXED), help="with --selftest: search in whole nodes with it")
+    add("--group", choices=(*SERVICES, *MODES), help="with --selftest: search in whole nodes with it")
     arguments = parser.parse_args(words)
     if arguments.seeds is not None and arguments.seeds < 1:
         parser.error("--seeds must be at least 1")
     if (arguments.bug or arguments.group) and not arguments.selftest:
         parser.error("--bug and --group need --selftest")
-    if arguments.transactions and (arguments.core or arguments.selftest):
-        parser.error("--transactions cannot be combined with --core or --selftest")
-    if arguments.mixed and (arguments.core or arguments.selftest or arguments.transactions):
-        parser.error("--mixed cannot be combined with --core, --selftest or --transactions")
+    chosen = [f"--{name}" for name in (*MODES, "core", "selftest") if getattr(arguments, name)]
+    if len(chosen) > 1 and chosen != ["--core", "--selftest"]:
+        parser.error(f"{chosen[0]} cannot be combined with {chosen[1]}")
     if arguments.trace and not arguments.core:
         parser.error("--trace needs --core")
     if arguments.core and (arguments.shrink or arguments.without_faults or arguments.without_clients):
@@ -61,7 +62,7 @@ def main() -> int:
         return _selftest(arguments)
     first = 1 if arguments.seed is None else arguments.seed
     seeds = range(first, first + (arguments.seeds or 200))
-    group = TRANSACTIONS if arguments.transactions else MIXED if arguments.mixed else ""
+    group = next((mode for mode in MODES if getattr(arguments, mode)), "")
     if arguments.trace:
         outcome = core.run_seed(first, trace=print)
         print(outcome.failure or f"seed {first}: clean, {outcome.events} events")
@@ -78,7 +79,10 @@ def main() -> int:
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
     common = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
     rare = (*FAULTS, *SITUATIONS, *OBSERVATIONS, *LARGE_COMMITS)
-    if group:
+    if arguments.payloads:
+        common, rare = [*common, *PAYLOAD_PATHS], RARE_PAYLOAD_PATHS
+        report = partial(report, majority=DELIVERIES)
+    elif group:
         faults = [f"fault: {kind}" for kind in FAULT_WEIGHTS if kind not in OUTSIDE_OF_LEASES]
         common, rare = [*faults, *(MEETINGS if arguments.mixed else (*OBSERVATIONS, *LARGE_COMMITS))], ()
     return report(partial(run_seed, left_out=skipped, group=group), common=common, rare=rare, seeds_per_process=1)

@@ -39,8 +39,10 @@ def cores() -> int:
 def report_campaign(
     run_seed: Callable[[int], Outcome], seeds: range, *, common: Sequence[str], rare: Sequence[str] = (),
     workers: int, coverage: bool, on_failure: Callable[[Outcome], None], seeds_per_process: int | None = None,
+    majority: tuple[str, str] | None = None,
 ) -> int:  # fmt: skip
-    """Runs the seeds, prints a summary, and returns the exit code."""
+    """Runs the seeds, prints a summary, and returns the exit code. `majority` names two coverage counters. The first
+    must be more than half of their sum."""
     began, cover = time.monotonic(), Counter[str]()
     count = failed = events = digest = cpu_seconds = 0
     with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
@@ -64,7 +66,12 @@ def report_campaign(
     missing = sorted(name for name in wanted if not cover[name])
     if missing:
         print("never occurred: " + "; ".join(missing))
-    return 1 if failed or missing else 0
+    is_minority = False
+    if majority:
+        most, rest = (cover[name] for name in majority)
+        is_minority = most <= rest and count >= SEEDS_FOR_COMMON
+        print(f"{majority[0]}: {most} of {most + rest}, {most / max(1, most + rest):.0%}" + ", too few" * is_minority)
+    return 1 if failed or missing or is_minority else 0
 
 
 def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, float]:

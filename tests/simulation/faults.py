@@ -287,6 +287,10 @@ class Faults:
         node.disk.fail_next_sync()
         return _nothing
 
+    def _damaged_payloads(self) -> Undo | None:
+        node = self._random.choice((self._any, self._leader))()
+        return _nothing if self._run.payloads.damage(node, self._random) else None
+
     # Clocks
 
     def _clock_drifts(self) -> Undo:

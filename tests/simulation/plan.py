@@ -124,6 +124,28 @@ MIXED_SIZES = {
     "cache.replicated.expiry_and_invalidation.SWEPT_PER_ENTRY_MAX": (1, None),
     "cache.replicated.expiry_and_invalidation.EVICTED_PER_ENTRY_MAX": (2, None),
 }
+#: In place of a service: nodes host the queue, and keep most payloads on disk (`tests.simulation.payloads`).
+PAYLOADS = "payloads"
+#: The groups that the nodes host in each of these modes.
+MODES = {TRANSACTIONS: ("cache",), MIXED: ("cache",), PAYLOADS: ("queue",)}
+#: Choices for the limits in payload seeds, by module and name. Most payloads of the clients have 16 to 60 bytes.
+PAYLOAD_LIMITS: dict[str, tuple[float, ...]] = {
+    "services.queue.replicated.limits.LARGE_PAYLOAD_BYTES": (1, 2, 2, 18),
+    "services.queue.replicated.message_table.SEGMENT_BITS": (2, 4),
+    "services.queue.local.loading.AHEAD_MAX": (0, 3, 256),
+    "services.queue.local.loading.AHEAD_BYTES_MAX": (100, 1_000),
+    "services.queue.local.loading.CACHE_BYTES_MAX": (0, 200, 5_000),
+    "services.queue.local.consuming.POPS_AHEAD": (1, 64),
+    "services.queue.local.consuming.UNREADABLE_DELAY_MS": (500,),
+    "raft.storage.payloads.FILE_BYTES": (200, 600, 2_000),
+    "raft.storage.payloads.SMALL_FILE_BYTES": (40, 90),
+    "raft.storage.payloads.SMALL_FILES_MAX": (2, 8),
+    "raft.storage.payloads.BUCKET_BITS": (2, 10),
+    "raft.payloads.keeper.UNUSED_BYTES_MIN": (50, 500),
+    "raft.payloads.reading.RESTORE_PAUSE_SECONDS": (0.5,),
+    "raft.peer_messages.FETCH_BYTES_MAX": (100, 1_000),
+    "raft.snapshots.transfer.POLL_SECONDS": (0.005, 0.1),
+}
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)
 #: Faults that are disabled in runs with the cache. Read leases assume a bounded difference between clock rates at
 #: all times (docs/coherence.md). If the holder's clock stops, the holder keeps serving after the leader considers
@@ -150,7 +172,7 @@ class Plan(SimpleNamespace):
         request_ms = random.choice((600, 1_200, 1_800))
         self.seed = seed
         self.node_count = random.choice((1, 2, 3, 3, 3, 3, 3, 3, 5))
-        self.groups = ("cache",) if group in (TRANSACTIONS, MIXED) else (group,) if group else groups
+        self.groups = MODES.get(group, (group,)) if group else groups
         #: Environment variables of the nodes.
         self.settings = {
             "MUFAKAT_HEARTBEAT_MS": str(heartbeat_ms),
@@ -199,6 +221,10 @@ class Plan(SimpleNamespace):
         self._draw_sizes(seed)
         if group == MIXED:
             self._mix_features()
+        #: The reduced `PAYLOAD_LIMITS`. Empty except in a payload seed.
+        self.payload_limits: dict[str, float] = {}
+        if group == PAYLOADS:
+            self._keep_payloads_on_disk()
         self._draw_host(seed)
 
     @property
@@ -241,6 +267,30 @@ class Plan(SimpleNamespace):
         if self.sizes:
             self.sizes |= {name: size for name, choices in MIXED_SIZES.items() if (size := random.choice(choices))}
 
+    def _keep_payloads_on_disk(self) -> None:
+        """Makes the run short, and makes snapshots, their transfer and damaged payload files frequent."""
+        random = Random(f"plan {self.seed}, payloads")
+        self.payload_limits = {name: random.choice(choices) for name, choices in PAYLOAD_LIMITS.items()}
+        self.catch_up_bytes_max = random.choice((1_000, 8_000, 128 << 20))
+        self.node_count = random.choice((1, 2, 3, 3, 3, 3, 3, 3, 3, 5))
+        self.client_count, self.key_count = min(self.client_count, 3), min(self.key_count, 2)
+        self.duration_s, self.silence_s = 4.0, 0.0
+        self.think_s, self.fault_gap_s = min(self.think_s, 0.1), min(self.fault_gap_s, 0.8)
+        self.settings |= SMALL_SNAPSHOTS
+        self.manners.pop("sends_much", None)
+        # A node must be away for some time to need a snapshot.
+        self.fault_length_s = max(self.fault_length_s, 0.8)
+        weight = 1 + sum(self.faults.values()) // 4
+        self.faults |= {"power_off": weight, "cut_node": weight}
+        if random.random() < 0.4:
+            self.faults["lost_disk"] = weight
+        if self.node_count >= 3 and random.random() < 0.6:
+            # Every second fault is damage. The other faults stay as frequent as they were.
+            self.faults["damaged_payloads"] = sum(self.faults.values())
+            self.fault_gap_s /= 2
+        #: Range of the duration of a sync. If syncs take no time, no fault or request meets a half-written snapshot.
+        self.sync_s = random.choice(((0.0, 0.0), (0.001, 0.01), (0.005, 0.03)))
+
     def _draw_sizes(self, seed: int) -> None:
         """Makes large commits frequent, together with changes of the leader and snapshots."""
         random = Random(f"plan {seed}, sizes")
@@ -268,8 +318,8 @@ class Plan(SimpleNamespace):
         random, settings = Random(f"plan {seed}, host"), self.settings
         adapts = random.random() < 0.5
         load = draw_load(seed)
-        # A load without faults needs a long run, and would add nothing to a mixed seed.
-        self.load = load = None if self.mix and load and load.is_alone else load
+        # A load without faults needs a long run, and would add nothing to a mixed seed or a payload seed.
+        self.load = load = None if (self.mix or self.payload_limits) and load and load.is_alone else load
         #: All nodes are suspended once for this long. 0 means never.
         self.sleep_s = random.choice(SLEEPS_S) if random.random() < SLEEP_SHARE else 0.0
         if random.random() < JUMPS_SHARE:

@@ -201,6 +201,9 @@ class QueueClient(Client):
         count = 1
         if random.random() < 0.15:
             count = BATCH if random.random() < 0.05 else random.randint(2, 6)
+        await self.put_new(queue, count)
+
+    async def put_new(self, queue: str, count: int) -> None:
         rows = [self._new_message(queue) for _ in range(count)]
         sent = [each for each, _ in rows]
         bodies = [body for _, body in rows]

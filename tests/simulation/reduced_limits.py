@@ -1,5 +1,6 @@
 """Lowers some limits of the nodes as the plan specifies, so that a short run can exceed them."""
 
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -19,10 +20,24 @@ from tests.simulation.plan import Plan
 #: Used with the low-bandwidth fault `thin_lines`: the backlog at which heartbeats overtake other messages, and half
 #: the size of a socket's send buffer.
 THIN_BUFFER_BYTES = 500
+#: Other modules import these limits by name, so each of them has its own copy.
+IMPORTED_LIMITS = ("LARGE_PAYLOAD_BYTES", "FETCH_BYTES_MAX", "SEGMENT_IDS")
 
 
 def _may_take_snapshot(node: Any) -> bool:
     return node.group != "cache" or bool(node.machine.inner.store.unsettled)
+
+
+def _payload_bounds(plan: Plan) -> Iterator[tuple[Any, str, float]]:
+    limits = dict(plan.payload_limits)
+    table = "services.queue.replicated.message_table"
+    limits[f"{table}.SEGMENT_IDS"] = 2 ** limits[f"{table}.SEGMENT_BITS"]
+    product = [module for name, module in sys.modules.items() if name.startswith("mufakat_server.")]
+    for path, value in limits.items():
+        module, _, name = path.rpartition(".")
+        yield import_module(f"mufakat_server.{module}"), name, value
+        if name in IMPORTED_LIMITS:
+            yield from ((each, name, value) for each in product if name in vars(each))
 
 
 @contextmanager
@@ -42,6 +57,8 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
         bounds.append((import_module(f"mufakat_server.services.{module}"), name, size))
         if name == "SECTION_BYTES":
             bounds += [(forwarder, name, size), (writer, name, size)]
+    if plan.payload_limits:
+        bounds += _payload_bounds(plan)
     if plan.aims_snapshots:
         maybe_take = Snapshotter.maybe_take
         bounds.append((Snapshotter, "maybe_take", lambda self: _may_take_snapshot(self._node) and maybe_take(self)))

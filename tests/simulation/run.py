@@ -48,7 +48,8 @@ from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.node_invariants import NodeInvariants
 from tests.simulation.operator import Operator
-from tests.simulation.plan import MIXED, TRANSACTIONS, Plan
+from tests.simulation.payloads import PayloadChecks
+from tests.simulation.plan import MODES, Plan
 from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
 from tests.simulation.queue_history import Record as QueueRecord
 from tests.simulation.queue_scenarios import OWN_QUEUE_TRIALS, trials_of
@@ -66,6 +67,8 @@ START_S = 20.0
 SERVE_S, CLIENTS_S, CLEAR_S, EQUAL_S, QUIET_S, STOP_S = 4.0, 60.0, 60.0, 20.0, 5.0, 20.0
 #: Deadline for all locks to expire. It is longer than the longest TTL.
 LOCKS_CLEAR_S = 8.0
+#: Deadline for restoring or freeing payloads. It is longer than the pause after a failed snapshot.
+PAYLOADS_S = 15.0
 #: Deadline for a membership change in progress.
 MEMBERS_S = 20.0
 CLIENTS: dict[str, type[Client]] = {"lock": LockClient, "queue": QueueClient, "cache": RedisCacheClient}
@@ -128,6 +131,7 @@ class Run:
         self.clients: list[Client] = []
         self.schedules = ScheduleClient(self, "schedules")
         self.moves = MoveClient(self, "moves")
+        self.payloads = PayloadChecks(self) if plan.payload_limits else None
 
     def fail(self, text: str, error: BaseException | None = None) -> None:
         """Marks the run as failed. Only the first failure is kept."""
@@ -184,6 +188,8 @@ class Run:
         if self.mixed:
             self._until_told(*self.mixed.first_probe())
             self.mixed.begin()
+        if self.payloads:
+            self._until_told(self.payloads.client, self.payloads.client.fill, "the queues have a backlog")
         self.phase = "faults"
         self._start_clients()
         self.set_links()
@@ -239,9 +245,9 @@ class Run:
             client.start()
         if "queue" in plan.groups:
             # Add them to `clients`, so that the run waits for their last requests before it checks the results.
-            self.clients += (self.schedules, self.moves)
-            self.schedules.start()
-            self.moves.start()
+            for client in (self.payloads.client if self.payloads else self.schedules, self.moves):
+                self.clients.append(client)
+                client.start()
 
     def _inject_faults(self) -> None:
         plan = self.plan
@@ -283,7 +289,9 @@ class Run:
             self._until_told(locks, partial(node_dies_while_its_client_waits, self, locks), "a node dies")
             self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
             self._until_told(locks, partial(client_leaves_at_its_grant, self, locks), "a client leaves")
-        if "queue" in self.plan.groups:
+        if self.payloads:
+            self._clear_payloads(self.payloads)
+        elif "queue" in self.plan.groups:
             within_s = CLEAR_S + self.schedules.clock_spread_s()
             self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message", within_s)
             self._until_told(self.moves, self.moves.are_over, "all moves are over")
@@ -311,6 +319,16 @@ class Run:
                 self._until_told(caches, partial(try_out, self, caches), try_out.__name__)
                 self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
             self._until_told(caches, caches.is_clear, "all nodes answer of the cache, and watchers know of all")
+
+    def _clear_payloads(self, payloads: PayloadChecks) -> None:
+        """Checks that all damage is repaired, that no message is lost, and that the disk space returns."""
+        payloads.begin_scrub()
+        self._until(payloads.are_intact, PAYLOADS_S, "all payloads are intact")
+        self._until_told(self.moves, self.moves.are_over, "all moves are over")
+        drain = QueueClient(self, "drain")
+        self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")
+        self._until(lambda: payloads.are_freed() and payloads.are_intact(), PAYLOADS_S, "unused payloads are freed")
+        self._until_told(payloads.client, payloads.client.repeat_pops, "the pops are repeated")
 
     def _until_told(
         self, probe: Client, ask: Callable[[], Coroutine[Any, Any, bool]], what: str, within_s: float = CLEAR_S
@@ -397,7 +415,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
     # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()
-    outcome = Outcome(seed, f" --{group}" * (group in (TRANSACTIONS, MIXED)) + left_out.options(), left_out=left_out)
+    outcome = Outcome(seed, f" --{group}" * (group in MODES) + left_out.options(), left_out=left_out)
     run = Run(Plan(seed, group), left_out)
     world = run.world
     try:
@@ -405,6 +423,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
             captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
             replicas_checked(run), large_commits_counted(world), frames_lost(run),
             run.mixed.applied() if run.mixed else nullcontext(),
+            run.payloads.applied() if run.payloads else nullcontext(),
         ):  # fmt: skip
             run.run()
     except WorldFailed as error:

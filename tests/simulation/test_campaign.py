@@ -49,6 +49,7 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("
         pytest.param("--seed 2 --seeds 6", marks=long),
         pytest.param("--transactions --seed 2 --seeds 4", marks=long),
         pytest.param("--mixed --seed 2 --seeds 4", marks=long),
+        pytest.param("--payloads --seeds 1", marks=long),
     ],
 )
 def test_seeds_pass_all_checks(arguments):
@@ -91,8 +92,11 @@ def test_core_seed_does_not_depend_on_the_python_hash_seed():
 
 @pytest.mark.parametrize(
     "arguments",
-    ["--bug no_noop", "--trace", "--core --shrink", "--seeds 0", "--transactions --core", "--mixed --core"],
-)
+    [
+        "--bug no_noop", "--trace", "--core --shrink", "--seeds 0", "--transactions --core", "--mixed --core",
+        "--payloads --mixed",
+    ],
+)  # fmt: skip
 def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
     """Otherwise the run would report success for something that it did not check."""
     with pytest.raises(SystemExit, match="2"):

@@ -30,7 +30,7 @@ class Bug:
     where: str
     old: str
     new: str
-    #: The service that whole nodes host while seeds search for this bug, `TRANSACTIONS`, `MIXED` or `CORE`.
+    #: The service that whole nodes host while seeds search for this bug, one of `plan.MODES`, or `CORE`.
     group: str = CORE
     symptom: str = ""
     #: Numbers in the list of known bugs of other systems (tests/CHECKLIST.md).

@@ -1,0 +1,290 @@
+"""Damages and checks the payload files in a payload seed (`raft/payloads/DESIGN.md`).
+
+The ordinary queue clients compare each payload that they receive with what was sent. That is not enough, because a
+node hides a lost payload by fetching it from a peer. So the checks here look at the files of each node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from random import Random
+from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
+
+from mufakat_server.raft.core import snapshotting
+from mufakat_server.raft.disk import DiskClosed
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.payloads import keeper
+from mufakat_server.raft.payloads.copying import PayloadCopy
+from mufakat_server.raft.storage import payloads as storage
+from mufakat_server.raft.storage.payload_file import PAYLOADS_SUFFIX, PayloadFile
+from mufakat_server.raft.storage.payload_refs import Listed, PayloadRef, listed_in_all
+from mufakat_server.raft.storage.payloads import Payloads
+from mufakat_server.services.queue.local import consuming
+from mufakat_server.services.queue.local.loading import PayloadLoader
+from mufakat_server.services.simulation.node import Node
+from tests.simulation.client import NotDone, Unknown
+from tests.simulation.queue_clients import QueueClient
+from tests.simulation.queue_history import UnknownReceive
+
+if TYPE_CHECKING:
+    from tests.simulation.run import Run
+
+#: The queues together get this many messages before the faults begin, and then a batch after each pause.
+FIRST_BACKLOG, BATCH, PAUSE_S = 80, 10, 0.3
+DAMAGES = ("bit flipped", "truncated", "deleted")
+DELIVERIES = ("payloads: delivered from disk", "payloads: delivered from memory")
+#: Coverage counters that a campaign must reach.
+PAYLOAD_PATHS = (
+    *DELIVERIES,
+    *(f"payloads: file {damage}" for damage in DAMAGES),
+    "payloads: compaction",
+    "payloads: copy",
+    "payloads: damage found",
+    "payloads: file freed",
+    "payloads: long copy",
+    "payloads: pop repeated",
+    "payloads: popped from disk",
+    "payloads: snapshot loaded",
+    "log: payloads were restored from peers",
+    "log: snapshot installed",
+)
+RARE_PAYLOAD_PATHS = ("payloads: copy abandoned",)
+
+
+class BacklogClient(QueueClient):
+    """Mostly enqueues, so that messages wait until a snapshot has moved their payloads to disk. It also pops."""
+
+    def __init__(self, run: Run) -> None:
+        super().__init__(run, "backlog")
+        #: The body, the idempotency key and the payload of each pop that had a key and returned a message.
+        self._pops: list[tuple[dict[str, Any], str, Any]] = []
+
+    async def fill(self) -> bool:
+        for queue in _queues(self.run):
+            await self.put_new(queue, FIRST_BACKLOG // self.run.plan.key_count)
+        return True
+
+    async def act(self) -> None:
+        await asyncio.sleep(PAUSE_S)
+        queue = self.random.choice(_queues(self.run))
+        await self.put_new(queue, BATCH)
+        await self._pop(queue, 0.0)
+
+    async def settle(self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None):
+        told = await super().settle(path, body, wait_s=wait_s, key=key)
+        if key is not None and "item" in told:
+            self._pops.append((body, key, told["item"]))
+        return told
+
+    async def repeat_pops(self) -> bool:
+        """Checks that retries get their payloads after the drain. Returns False if a request had no result."""
+        for body, key, item in self._pops:
+            try:
+                again = await self.ask("/queue/pop", body, key=key)
+            except (NotDone, Unknown):
+                return False
+            if again.get("item") != item:
+                self.run.fail(f"{self.name} popped {str(item)[:100]}, and its retry was told {str(again)[:200]}")
+            self.world.count("payloads: pop repeated")
+        return True
+
+
+class PayloadChecks:
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._world = run.world
+        self.client = BacklogClient(run)
+        #: The only node whose files are damaged in this run, and the keys in these files.
+        self._victim: Node | None = None
+        self._damaged_keys: set[int] = set()
+        #: The payloads that were loaded for clients, by `id`. Keeping them prevents the reuse of an `id`.
+        self._loaded: dict[int, bytes] = {}
+
+    # Damage
+
+    def damage(self, node: Node, random: Random) -> bool:
+        """Damages a payload file of `node`, or of the node that was chosen first. Returns False if there is none."""
+        node = self._victim or node
+        replica = _replica(node)
+        files = [] if replica is None else list(replica.payloads.files._by_number.values())
+        files = [file for file in files if file.used_bytes and self._may_damage(node, file)]
+        if not files:
+            return False
+        # The oldest file has the messages that are delivered next.
+        file, damage = random.choice((files[0], random.choice(files))), random.choice(DAMAGES)
+        directory, offset = node.disk.lookup(file.path.parent), random.randrange(file.size)
+        inode = directory.entries.get(file.path.name)
+        if inode is None or offset >= inode.cached.size:
+            return False
+        if damage == "deleted":
+            del directory.entries[file.path.name]
+            directory.durable.pop(file.path.name, None)
+        else:
+            data = None if damage == "truncated" else bytes([inode.cached.read(offset, 1)[0] ^ 1])
+            inode.cached.apply(offset, data)
+            inode.durable.apply(offset, data)
+        self._victim = node
+        self._damaged_keys.update(file.keys)
+        self._world.tell(f"{file.path} with the keys {list(file.keys)}: {damage}")
+        self._world.count(f"payloads: file {damage}")
+        return True
+
+    def _may_damage(self, node: Node, file: PayloadFile) -> bool:
+        """A majority has each payload. But if a disk may be lost too, two other nodes must have it."""
+        if "lost_disk" not in self._run.plan.faults:
+            return True
+        others = filter(None, [_replica(each) for each in self._world.nodes.values() if each is not node])
+        return sum([not each.payloads.files.lacking(file.listed()) for each in others]) >= 2
+
+    def begin_scrub(self) -> None:
+        """Lets the damaged node read all its payloads, as `mufakat repair` does."""
+
+        async def scrub(replica: RaftNode) -> None:
+            with suppress(DiskClosed):
+                async for _ in replica.payloads.check_all():
+                    pass
+
+        if self._victim and (replica := _replica(self._victim)):
+            self._victim.process.start(scrub(replica), "scrub")
+
+    # Checks after the faults
+
+    def are_intact(self) -> bool:
+        """Returns True if each node can read all payloads that its state refers to, and knows of no damage."""
+        for replica in map(_replica, self._world.nodes.values()):
+            if replica is None or replica.payloads.files.damaged:
+                return False
+            listed = _references(replica)
+            if len(replica.payloads.files.read(listed)) < len(listed):
+                return False
+        return True
+
+    def are_freed(self) -> bool:
+        """Returns True if the files of each node are within the limits of the design."""
+        for replica in map(_replica, self._world.nodes.values()):
+            if replica is None:
+                return False
+            payloads = replica.payloads.files
+            files, used = payloads._by_number.values(), payloads.used_bytes
+            names = [name for name in payloads._files.names(payloads._directory) if PAYLOADS_SUFFIX in name]
+            if (
+                names != [file.path.name for file in files if file.used_bytes]
+                or sum([file.unused_bytes for file in files]) > used // 2 + storage.FILE_BYTES
+                or used - replica.machine.payloads.large_bytes >= max(keeper.UNUSED_BYTES_MIN, used // 4)
+            ):
+                return False
+        return True
+
+    # Checks during the run
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Within this context, the run fails if a node lacks a payload that `damage` has not touched."""
+        with ExitStack() as stack:
+            for owner, name in (
+                (RaftNode, "start"), (Payloads, "use"), (Payloads, "free"), (Payloads, "check"),
+                (PayloadLoader, "load"), (consuming, "ask"),
+            ):  # fmt: skip
+                stack.enter_context(_wrapped(owner, name, getattr(self, f"_{name}")))
+            for owner, name, counter in (
+                (PayloadCopy, "__init__", "copy"), (PayloadCopy, "cancel", "copy abandoned"),
+                (snapshotting, "on_long_copy", "long copy"), (Payloads, "_remove", "file freed"),
+            ):  # fmt: skip
+                stack.enter_context(_wrapped(owner, name, self._counting(f"payloads: {counter}")))
+            yield
+
+    def _node_of(self, payloads: Payloads) -> Node | None:
+        """Returns None if the process has died. Its threads then cannot read any file."""
+        return next((each for each in self._world.nodes.values() if each.disk.files is payloads._files), None)
+
+    def _check_missing(self, payloads: Payloads, keys: Iterable[int], when: str) -> None:
+        node = self._node_of(payloads)
+        missing = {*keys} - (self._damaged_keys if node is self._victim else set())
+        if node is not None and missing:
+            self._run.fail(f"{node.name} lacks payloads {when}: {sorted(missing)}")
+
+    # Wrappers. Each receives the original function first.
+
+    def _counting(self, counter: str):
+        def counted(function, *arguments):
+            self._world.count(counter)
+            return function(*arguments)
+
+        return counted
+
+    def _start(self, start, node: RaftNode) -> None:
+        # The setting does not allow so small a value.
+        object.__setattr__(node.core.config, "catch_up_bytes_max", self._run.plan.catch_up_bytes_max)
+        disk = self._world.nodes[node.id].disk
+        if self._run.phase in ("start", "faults"):
+            disk.delay_s = max(disk.delay_s, self._run.plan.sync_s)
+        start(node)
+
+    def _use(self, use, payloads: Payloads, index, manifest) -> None:
+        is_first = not payloads.index
+        use(payloads, index, manifest)
+        self._check_missing(payloads, payloads.damaged, "of its snapshot")
+        if is_first and manifest:
+            # A power loss may have left a file with an intact index and lost payloads.
+            self._world.count("payloads: snapshot loaded")
+            listed = dict(listed_in_all(manifest))
+            self._check_missing(payloads, listed.keys() - payloads.read([*listed.items()]), "after its start")
+
+    def _free(self, free, payloads: Payloads, *arguments) -> bool:
+        has_compacted = free(payloads, *arguments)
+        if has_compacted:
+            self._world.count("payloads: compaction")
+        node = self._node_of(payloads)
+        if (replica := node and _replica(node)) and replica.snapshotter.restoring is None:
+            lacking = payloads.lacking(_references(replica))
+            self._check_missing(payloads, [key for key, _ in lacking], "after it freed files")
+        return has_compacted
+
+    def _check(self, check, payloads: Payloads, listed) -> dict[int, bytes]:
+        before = len(payloads.damaged)
+        found = check(payloads, listed)
+        if len(payloads.damaged) > before:
+            self._world.count("payloads: damage found")
+        self._check_missing(payloads, payloads.damaged, "in its files")
+        return found
+
+    async def _load(self, load, loader: PayloadLoader, listed) -> dict[int, bytes]:
+        found = await load(loader, listed)
+        self._loaded |= {id(each): each for each in found.values()}
+        if unreadable := [key for key, _ in listed if key not in found]:
+            self._check_missing(loader._node.payloads.files, unreadable, "for a client")
+            self._world.count("payloads: no node supplied one")
+            # The node may now undo a delivery and delay its message, as after a deq whose client has left.
+            self._run.queues.untold += [UnknownReceive("deq", queue, 0) for queue in _queues(self._run)]
+        return found
+
+    async def _ask(self, ask, *arguments, **options):
+        result = await ask(*arguments, **options)
+        delivered = [result["item"]] if "item" in result else [each["payload"] for each in result.get("messages", ())]
+        for payload in delivered:
+            self._world.count(DELIVERIES[id(payload) not in self._loaded])
+        if id(result.get("item")) in self._loaded:
+            self._world.count("payloads: popped from disk")
+        return result
+
+
+def _wrapped(owner, name: str, wrapper):
+    original = getattr(owner, name)
+    return patch.object(owner, name, lambda *arguments, **options: wrapper(original, *arguments, **options))
+
+
+def _queues(run: Run) -> list[str]:
+    return [f"queue{number}" for number in range(run.plan.key_count)]
+
+
+def _replica(node: Node) -> RaftNode | None:
+    return node.context.nodes.get("queue") if node.context else None
+
+
+def _references(replica: RaftNode) -> list[Listed]:
+    store = replica.machine.inner.store
+    messages = [*store.messages.items(), *store.popped.table.items()]
+    return [(key, int(message.payload)) for key, message in messages if type(message.payload) is PayloadRef]

@@ -1,0 +1,51 @@
+"""Planted bugs in the payloads on disk: a node lacks a payload that it needs, or the replicas differ."""
+
+from tests.simulation.plan import PAYLOADS
+from tests.simulation.planted import Bug
+
+_RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"
+_TABLE = "services.queue.replicated.message_table:MessageTable"
+
+BUGS = (
+    Bug(
+        "snapshot_installed_before_its_payloads",
+        f"{_RECEIVING}._advance",
+        "if copy.left_bytes:",
+        "if False:",
+        group=PAYLOADS,
+        symptom="a follower acknowledges a snapshot while it still fetches the payloads",
+    ),
+    Bug(
+        "payload_file_is_not_synced",
+        "raft.storage.atomic_file:write_atomically",
+        "file.sync()",
+        'path.suffix == ".payloads" or file.sync()',
+        group=PAYLOADS,
+        symptom="a power loss destroys payloads that the log no longer has",
+    ),
+    Bug(
+        "unsettled_payload_file_is_freed",
+        "raft.storage.payloads:Payloads.free",
+        " <= self._settled_number",
+        "",
+        group=PAYLOADS,
+        symptom="a file is deleted just before the snapshot that lists its payloads takes effect",
+    ),
+    Bug(
+        "changed_segment_keeps_its_encoding",
+        f"{_TABLE}.copy",
+        "for number in self._owned}",
+        "for number in self._owned - self._encoded.keys()}",
+        group=PAYLOADS,
+        symptom="a snapshot contains messages that were removed",
+        also=((f"{_TABLE}.remove", "self._encoded.pop(number, None)", "pass"),),
+    ),
+    Bug(
+        "keyed_pop_stores_its_payload",
+        "services.queue.replicated.machine:QueueMachine.to_store",
+        'if "item" in result and',
+        "if False and",
+        group=PAYLOADS,
+        symptom="a stored response has the bytes on one node, and a reference to a freed payload on another",
+    ),
+)
