@@ -4,7 +4,7 @@ Every payload is checked against its reference, whether it comes from this node'
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -24,6 +24,8 @@ from .keeper import PayloadNode, StartTask
 RESTORE_PAUSE_SECONDS = 5.0
 #: While a client waits, a peer gets this long to supply payloads before the next peer is asked.
 CLIENT_FETCH_SECONDS = 2.0
+#: If this node's disk takes longer to read payloads for a client, the peers are asked. The disk may hang.
+CLIENT_READ_SECONDS = 1.0
 
 logger = get_logger("raft.payloads")
 
@@ -53,7 +55,15 @@ class PayloadReader:
         Raises:
             Stopping: the node's disk is closed.
         """
-        found = await self._read_files(listed)
+        reading = self._begin_read(listed)
+        try:
+            await asyncio.wait((reading,), timeout=CLIENT_READ_SECONDS)
+            if not reading.done():
+                found = await self._fetch(listed, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
+                return found if len(found) == len(listed) else found | await self._end_read(reading, listed)
+            found = await self._end_read(reading, listed)
+        finally:
+            reading.cancel()
         if len(found) < len(listed):
             unread = [each for each in listed if each[0] not in found]
             found |= await self._fetch(unread, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
@@ -65,13 +75,16 @@ class PayloadReader:
         for key, _ in listed:
             if owner is not None and type(data := owner.get(key)) is bytes:
                 found[key] = data
-        found |= await self._read_files([each for each in listed if each[0] not in found])
+        stored = [each for each in listed if each[0] not in found]
+        found |= await self._end_read(self._begin_read(stored), stored)
         return [found.get(key) for key, _ in listed]
 
-    async def _read_files(self, listed: Sequence[Listed]) -> dict[int, bytes]:
-        disk = self._node.disk
+    def _begin_read(self, listed: Sequence[Listed]) -> asyncio.Future[dict[int, bytes]]:
+        return self._node.disk.run_read(partial(self.files.read, listed))
+
+    async def _end_read(self, reading: Awaitable[dict[int, bytes]], listed: Sequence[Listed]) -> dict[int, bytes]:
         try:
-            found = await disk.run_read(partial(self.files.read, listed))
+            found = await reading
         except (DiskClosed, OSError):
             raise self._node.closed or Stopping("this node is stopping; use another node") from None
         if len(found) < len(listed):

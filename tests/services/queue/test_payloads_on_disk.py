@@ -281,6 +281,19 @@ def test_a_damaged_payload_is_delivered_from_a_peer_and_restored(backlog):
     assert reader.files.read([(200, ref)]) == {200: f'"{text(199)}"'.encode()}
 
 
+@pytest.mark.parametrize("has_peers", [True, False])
+def test_a_read_from_a_hanging_disk_waits_only_if_no_peer_has_the_payload(has_peers):
+    with backlog_of(100, nodes=3 if has_peers else 1) as backlog:
+        name = backlog.follower() if has_peers else "n1"
+        loop, disk = backlog.world.loop, backlog.world.nodes[name].disk
+        began_us = loop.now_us
+        disk.hang()
+        loop.after(5_000_000, disk.resume)
+
+        assert backlog.ask("/queue/deq", {"queue": "q"}, at=name)["payload"] == text(0)
+        assert (loop.now_us - began_us < 2_000_000) == has_peers
+
+
 def test_a_node_that_starts_without_its_payload_files_restores_them(backlog):
     files, paths = backlog.files("n2")
     count = len(backlog.on_disk("n2"))
