@@ -33,6 +33,9 @@ class NodeConfig:
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000
+    #: True if the node also uses a higher limit than `snapshot_entries` or `snapshot_bytes` for a large state.
+    snapshot_entries_grow: bool = False
+    snapshot_bytes_grow: bool = False
     #: After a snapshot, some entries are kept for followers that lag. These are their maximum number and memory.
     snapshot_retain_entries: int = 5_000
     snapshot_retain_bytes_max: int = 32 << 20

@@ -426,8 +426,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
             lease_margin_ms_min=unnoticed_jump_ms(settings.heartbeat_ms),
-            # Limits the log that the leader keeps for a follower that is receiving a snapshot. When the transfer
-            # starts, the log after the snapshot may be `snapshot_bytes` long. Twice that leaves room for new writes.
+            # The node raises this limit when the interval between snapshots grows (`raft.snapshots.interval`).
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),
@@ -439,6 +438,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
         proposals_bytes_max=settings.proposals_bytes_max,
         snapshot_entries=settings.snapshot_entries,
         snapshot_bytes=settings.snapshot_bytes,
+        snapshot_entries_grow="snapshot_entries" not in settings.given,
+        snapshot_bytes_grow="snapshot_bytes" not in settings.given,
         snapshot_retain_bytes_max=settings.log_retained_bytes_max,
     )
 

@@ -13,7 +13,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Coroutine
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -95,9 +94,9 @@ async def write(node: RaftNode) -> None:
 
 async def snapshot(node: RaftNode) -> None:
     taken = node.snapshotter.taken
-    node.config = replace(node.config, snapshot_entries=1)
+    node.snapshotter.interval = node.snapshotter.interval._replace(entries=1)
     await node.propose(encode_command(Enqueue("other", PAYLOAD)))
-    node.config = replace(node.config, snapshot_entries=NEVER)
+    node.snapshotter.interval = node.snapshotter.interval._replace(entries=NEVER)
     await wait_for(lambda: not node.snapshotter.taking)
     assert node.snapshotter.taken == taken + 1, "no snapshot was taken"
 

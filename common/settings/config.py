@@ -5,7 +5,7 @@ reads and validates the values.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 
 from .parsers import (
     CACHE_POLICIES,
@@ -337,10 +337,14 @@ class Settings:
         20_000, "Maximum patterns to which one Redis client subscribes.", bounds=(1, 1_000_000)
     )
     snapshot_entries: int = _setting(
-        100_000, "A snapshot is taken after this many log entries.", bounds=(10, 100_000_000)
+        100_000,
+        "A snapshot is taken after this many log entries. If not set, the number grows with a large state.",
+        bounds=(10, 100_000_000),
     )
     snapshot_bytes: int = _setting(
-        64 << 20, "A snapshot is taken after this many bytes of log.", bounds=(4_096, 1 << 40)
+        64 << 20,
+        "A snapshot is taken after this many bytes of log. If not set, the number grows with a large state.",
+        bounds=(4_096, 1 << 40),
     )
     log_retained_bytes_max: int = _setting(
         32 << 20,
@@ -349,11 +353,13 @@ class Settings:
     )
     catch_up_bytes_max: int = _setting(
         128 << 20,
-        "Bytes of log that a leader keeps for a follower that is catching up, at least twice "
-        "MUFAKAT_SNAPSHOT_BYTES. The leader throttles writers before this limit is reached.",
+        "Bytes of log that a leader keeps for a follower that is catching up, at least twice the bytes between two "
+        "snapshots. The leader throttles writers before this limit is reached.",
         bounds=(16 << 20, 1 << 40),
     )
     wal_segment_bytes: int = _setting(64 << 20, "Size of one segment file of the Raft log.", bounds=(4_096, 1 << 32))
+    #: The fields that a variable or a flag has set, even to their default.
+    given: frozenset[str] = field(default=frozenset(), compare=False)
 
     @property
     def client_ports(self) -> range:
@@ -377,4 +383,5 @@ SETTINGS: tuple[Setting, ...] = tuple(
         **each.metadata,
     )
     for each in fields(Settings)
+    if each.name != "given"
 )

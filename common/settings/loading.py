@@ -48,6 +48,7 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
         assert name in _BY_FIELD, f"no setting has the field {name}"
         if value is not None:
             values[name] = read(_BY_FIELD[name], value)
+    given = frozenset(values)
     if values.keys() & {"election_timeout_min_ms", "election_timeout_max_ms"}:
         values.setdefault("election_timeout_limit_ms", 0)
         values.setdefault("election_timeout_min_ms", FIXED_TIMEOUT_MS_MIN)
@@ -58,7 +59,7 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
     for name, fallback in CACHE_FALLBACKS.items():
         if fallback in values:
             values.setdefault(name, values[fallback])
-    settings = _complete(Settings(**values))
+    settings = _complete(Settings(**values, given=given))
     _check(settings)
     return settings
 

@@ -16,6 +16,7 @@ import asyncio
 import queue
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from enum import Enum, auto
 from itertools import chain
 from typing import Protocol
@@ -34,15 +35,12 @@ from ..pulse import Pulse
 from ..requests.proposals import Proposals
 from ..storage import Storage, StorageError
 from ..storage.payload_refs import Manifest
+from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
 from .yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: Applying entries is measured in *work units* (about 10 us each), and enough work triggers a snapshot. The
-#: threshold is at least the size of the last snapshot divided by `BYTES_PER_WORK`, which estimates its cost.
-#: With a fixed threshold, a busy node with a large state would spend most of its time on snapshots.
-BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
 #: A snapshot for the sake of the payloads is retried after this time instead, because the group may be idle.
@@ -88,8 +86,9 @@ class Snapshotter:
         self.taking = False
         self._not_before: Index = 0
         self._not_before_ms = 0
-        #: The work units counted up to the last snapshot or restore, and the size of the last snapshot in bytes.
-        self._work_before = self._bytes = 0
+        #: The work units counted up to the last snapshot or restore.
+        self._work_before = 0
+        self.interval = interval_after(0, node.config)
         #: True while the in-memory log retains extra entries for followers that are catching up.
         self.retains_extra_entries = False
         #: The snapshot that the state machine is being restored from, or None.
@@ -135,12 +134,16 @@ class Snapshotter:
         index = node.applier.applied_index
         if self.taking or index < self._not_before or node.is_loading:
             return False
-        config, entries = node.config, index - node.core.log.snapshot.index
-        work_max = max(config.snapshot_work, self._bytes // BYTES_PER_WORK)
-        few = entries < config.snapshot_entries and node.applier.work - self._work_before < work_max
-        if few and self._storage.bytes_since_snapshot < config.snapshot_bytes:
+        interval, entries = self.interval, index - node.core.log.snapshot.index
+        few = entries < interval.entries and node.applier.work - self._work_before < interval.work
+        if few and self._storage.bytes_since_snapshot < interval.bytes:
             return False
         return self._begin_taking()
+
+    def _set_interval(self, snapshot_bytes: int) -> None:
+        node = self._node
+        self.interval = interval_after(snapshot_bytes, node.config)
+        node.core.config = replace(node.core.config, catch_up_bytes_max=self.interval.catch_up_bytes_max)
 
     def _tend_payloads(self) -> None:
         """Runs at each pulse, because the payloads may need work while no entry is applied."""
@@ -193,7 +196,7 @@ class Snapshotter:
         writing.add_done_callback(lambda done: done.cancelled() or done.exception())
         whole = False
         try:
-            whole = await _encode(self._counted(chunks), encoded, writing)
+            whole = await _encode(self._counted(chunks, manifest), encoded, writing)
             await writing
         finally:
             if not whole:
@@ -207,12 +210,12 @@ class Snapshotter:
             self.retains_extra_entries = needed_from < retain_from
             node.core.snapshot_taken(meta, min(retain_from, needed_from))
 
-    def _counted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        size = 0
+    def _counted(self, chunks: Iterator[bytes], manifest: Manifest) -> Iterator[bytes]:
+        size = sum(map(len, manifest))
         for chunk in chunks:
             size += len(chunk)
             yield chunk
-        self._bytes = size
+        self._set_interval(size)
 
     def _retain_from(self, index: Index) -> Index:
         """Returns the first index that the log must retain after a snapshot up to `index`."""
@@ -266,7 +269,7 @@ class Snapshotter:
         wanted = None
         while wanted != self.restoring:
             wanted = self.restoring
-            await node.disk.run_aside(self._load)
+            self._set_interval(await node.disk.run_aside(self._load))
         assert wanted is not None
         self.restoring = None
         self._work_before = node.applier.work
@@ -277,11 +280,14 @@ class Snapshotter:
             logger.info("snapshot installed", group=node.group, index=wanted.index)
         node.on_restored(wanted)
 
-    def _load(self) -> None:
+    def _load(self) -> int:
+        """Restores the newest snapshot, and returns the size of its file."""
         loaded = self._storage.load_snapshot()
         assert loaded is not None, "the log starts at a snapshot"
         self._storage.payloads.use(loaded[0].index, self._storage.manifest_of(loaded[0]))
-        self._node.machine.restore(self._observed(loaded[1], self._storage.snapshot_bytes))
+        size = self._storage.snapshot_bytes
+        self._node.machine.restore(self._observed(loaded[1], size))
+        return size
 
     def _observed(self, chunks: Iterator[bytes], size: int) -> Iterator[bytes]:
         """Yields the chunks and records the progress, on the restoring thread. Aborts if the node is stopping."""
@@ -292,7 +298,6 @@ class Snapshotter:
             yield chunk
             read += len(chunk)
             self._restored_fraction = min(1.0, read / size)
-        self._bytes = read
 
     def _start(self, work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
         task = asyncio.create_task(work, name=f"{self._node.group}: {name}")

@@ -1,0 +1,56 @@
+"""Tests that the interval between snapshots grows with their size, unless a setting fixes it."""
+
+import pytest
+
+from mufakat_server.common.settings.loading import load_settings
+from mufakat_server.raft.snapshots.interval import interval_after
+from mufakat_server.services.app import _node_config
+from tests.raft.node.group import Group, eventually
+
+MIB, GIB = 1 << 20, 1 << 30
+
+
+def interval(snapshot_bytes, **variables):
+    settings = load_settings({f"MUFAKAT_SNAPSHOT_{name}": text for name, text in variables.items()})
+    return interval_after(snapshot_bytes, _node_config(settings, "queue"))
+
+
+def test_index_of_a_backlog_on_disk_keeps_the_default_interval():
+    assert interval(45 * MIB) == interval(0) == (100_000, 64 * MIB, 500_000, 128 * MIB)
+
+
+@pytest.mark.parametrize("variables", [{}, {"BYTES": "", "ENTRIES": ""}])
+def test_large_snapshot_costs_less_than_two_bytes_per_byte_of_log(variables):
+    grown = interval(GIB, **variables)
+
+    assert 1.5 < GIB / grown.bytes < 1.9
+    assert grown.entries == grown.bytes // 512
+    assert grown.catch_up_bytes_max == 2 * grown.bytes
+
+
+def test_each_setting_fixes_its_limit_even_at_the_default():
+    grown = interval(GIB)
+
+    assert interval(GIB, BYTES=str(64 * MIB)) == grown._replace(bytes=64 * MIB, catch_up_bytes_max=128 * MIB)
+    assert interval(GIB, ENTRIES="100000") == grown._replace(entries=100_000)
+
+
+@pytest.mark.long
+async def test_node_uses_the_grown_interval_also_after_a_restart():
+    options = {"snapshot_bytes": 4_096, "snapshot_bytes_grow": True, "core": {"catch_up_bytes_max": 8_192}}
+    async with Group("a", **options) as group:
+        node = await group.leader()
+        await node.propose(bytes(100_000))
+        await eventually(lambda: node.snapshotter.taken == 1)
+        await group.crash("a")
+        group.start("a")
+        node = await group.leader()
+
+        for _ in range(5):
+            await node.propose(bytes(10_000))
+        assert not node.snapshotter.taking and not node.snapshotter.taken
+        assert 120_000 <= node.core.config.catch_up_bytes_max < 121_000
+
+        await node.propose(bytes(11_000))
+        await eventually(lambda: node.snapshotter.taken == 1)
+        assert node.snapshotter.interval.bytes == 161_000 * 60 // 100
