@@ -311,11 +311,13 @@ class Driver(ABC, Generic[StateMachineT]):
     def _maybe_advance(self, now_ms: int) -> None:
         """Leader only: proposes an empty entry when a deadline of the state machine is due. The state machine has
         no clock, and sees time pass only in the timestamps of entries."""
-        if self._machine_due_at != self.applier.applied_index:
+        if self._awaiting_snapshot is not None:
+            self.machine_due_ms, self._machine_due_at = None, -1
+        elif self._machine_due_at != self.applier.applied_index:
             self._machine_due_at = self.applier.applied_index
             self.machine_due_ms = self.machine.next_due_ms()
         due_ms = self.machine_due_ms
-        if due_ms is None or self._awaiting_snapshot is not None:
+        if due_ms is None:
             return
         due_ms = self.core.time_entry_due_ms(due_ms)
         if self.core.cluster_time_ms(now_ms) < due_ms:

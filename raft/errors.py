@@ -3,7 +3,7 @@
 RaftError
 ├── NotDone               definitely not executed, so a retry is safe
 │   ├── NoLeader          this node knows no leader
-│   │   └── StillLoading  a leader may exist, but this node has not caught up since it started
+│   │   └── StillLoading  a leader may exist, but this node is still loading its state
 │   ├── NoQuorum          a majority of the voters is unreachable
 │   ├── Overloaded        too many commands are pending at this node or in the log
 │   ├── StorageFailed     this node's disk failed or is full
@@ -13,7 +13,10 @@ RaftError
 ├── MembershipRefused     the membership change is not possible
 ├── TransferFailed        the leadership did not move to the requested node
 └── OutcomeUnknown        the command may or may not have been executed
+    └── StateDropped      this node has no state, because it is installing a leader's snapshot
 """
+
+from mufakat_server.common.telemetry.no_sample import NoSample
 
 
 class RaftError(Exception):
@@ -29,7 +32,7 @@ class NoLeader(NotDone):
 
 
 class StillLoading(NoLeader):
-    """The node has just started, and did not catch up with the group before the request timed out."""
+    """The node has just started or is installing a snapshot, and did not catch up before the request timed out."""
 
 
 class NoQuorum(NotDone):
@@ -74,3 +77,11 @@ class Stopping(NotDone):
 class OutcomeUnknown(RaftError):
     """The leader was lost or the deadline passed while the command was in flight. It may still be executed. Only a
     retry with the same idempotency key reveals the outcome. Never report this as a definite failure."""
+
+
+class StateDropped(OutcomeUnknown, NoSample):
+    """Code has tried to read the state while a leader's snapshot replaces it. New requests wait instead, so this
+    fails only a request that was already running. Its command may have been executed."""
+
+    def __init__(self) -> None:
+        super().__init__("this node is installing the leader's snapshot")

@@ -237,7 +237,10 @@ class RaftNode(Driver[StateMachineT]):
         extension = self.deadlines.extension(deadline_ms) if deadline_ms else None
         self.reads.add(future, give_up_ms=self.now_ms() + self.config.leader_wait_ms, extension=extension)
         self.wake()
-        return await future
+        index = await future
+        if not self.machine.has_state:
+            raise self.why_no_leader()
+        return index
 
     async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
         """See `raft.leadership.transfer`."""

@@ -9,6 +9,8 @@ from collections.abc import Callable
 
 from mufakat_server.common.system.runtime import settle
 
+from .errors import StateDropped
+
 #: The first turn after this interval is the next pulse. The interval ends between two heartbeats, so that turn is
 #: every fifth heartbeat despite jitter.
 PULSE_MS = 225
@@ -23,12 +25,19 @@ class Pulse:
         self._waiting: dict[asyncio.Future[None], Callable[[], object]] = {}
 
     def run(self, now_ms: int) -> None:
+        """A check that needs the state is skipped while a snapshot replaces the state."""
         self.due_ms = now_ms + PULSE_MS
         for listener in self.listeners:
-            listener()
+            try:
+                listener()
+            except StateDropped:
+                continue
         for future, holds in self._waiting.items():
-            if holds():
-                settle(future, None)
+            try:
+                if holds():
+                    settle(future, None)
+            except StateDropped:
+                continue
 
     async def wait_until(self, holds: Callable[[], object]) -> None:
         """Waits for the next pulse at which `holds()` is true. It may be false again when the caller resumes."""

@@ -79,6 +79,8 @@ class StateMachine(Protocol):
     version: int
     begins: int
     known: int
+    #: False from `drop` until the end of `restore`.
+    has_state: bool
 
     @property
     def payloads(self) -> PayloadOwner | None:
@@ -100,6 +102,10 @@ class StateMachine(Protocol):
     def snapshot(self) -> Iterator[bytes]:
         """Copies the state immediately, and returns an iterator that encodes the copy. Encoding one chunk takes at
         most a few milliseconds. Newer entries may be applied between the chunks."""
+
+    def drop(self) -> list[object]:
+        """Gives up the state before a `restore`, and returns its root objects for the caller to free. Until the
+        restore ends, the versions keep their values, `payloads` is None, and other reads raise StateDropped."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replaces the whole state with the output of `snapshot`."""

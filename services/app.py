@@ -222,9 +222,9 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     watch_versions(context.metrics, nodes)
     context.metrics.watch(RequestMetrics(context.metrics, OPERATIONS).scrape)
     listener = await _listen_to_peers(app, nodes, peers)
-    for group, node in nodes.items():
+    for node in nodes.values():
         log_versions(node)
-        context.starting[group] = StartGate(node, on_open=partial(context.starting.pop, group))
+    gates = {group: StartGate(node, context.starting) for group, node in nodes.items()}
     if CACHE in nodes:
         tasks.start("measure outages", context.parts[Outages].run())
     peers.start()
@@ -236,7 +236,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
         tasks.start(f"version of {group}", raise_versions(node))
         tasks.start(f"leader of {group}", watch_leaderless(node))
         if (chore := SERVICES[group].chore) is not None:
-            tasks.start(f"chore of {group}", context.starting[group].run_when_open(partial(chore, context, node)))
+            tasks.start(f"chore of {group}", gates[group].run_when_open(partial(chore, context, node)))
     if settings.peers:
         on_duplicate = partial(setattr, context, "namesake")
         tasks.start("look for a duplicate node id", detect_duplicate_id(peers.identity, peers.tls, on_duplicate))

@@ -5,6 +5,7 @@ node that continues without its Raft loop or its disk thread does more harm than
 """
 
 import asyncio
+import ctypes
 import errno
 import gc
 import os
@@ -28,6 +29,9 @@ SWITCH_INTERVAL_SECONDS = 0.001
 #: collector would run several times per millisecond under load.
 GARBAGE_THRESHOLDS = (20_000, 20, 50)
 
+#: The parameter of glibc's `mallopt` for the maximum number of heaps.
+_M_ARENA_MAX = -8
+
 #: The process or the host has run out of file descriptors.
 DESCRIPTOR_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
 
@@ -40,9 +44,17 @@ sparse_log = SparseLog(log)
 def run(main: Coroutine[Any, Any, Result]) -> Result:
     """Runs `main` and returns its result. Uses uvloop if it is installed (it is not available on Windows)."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
+    _share_one_heap()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.get_loop().set_exception_handler(on_loop_error)
         return runner.run(main)
+
+
+def _share_one_heap() -> None:
+    """By default, glibc gives each thread its own heap. The thread that restores a snapshot could then not reuse the
+    memory of the old state, which the event loop has allocated."""
+    if sys.platform == "linux" and (mallopt := getattr(ctypes.pythonapi, "mallopt", None)):
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 from .metric_families import SECONDS_BOUNDS
+from .no_sample import NoSample
 
 INTERVAL_SECONDS = 5
 #: Number of intervals to keep (15 minutes).
@@ -57,7 +58,11 @@ class History:
         self.ended_ms += passed * _INTERVAL_MS
         gap = [None] * min(passed, SAMPLES_MAX)
         for names, measure in self._measures:
-            for name, number in zip(names, measure(seconds), strict=True):
+            try:
+                numbers = measure(seconds)
+            except NoSample:
+                numbers = [None] * len(names)
+            for name, number in zip(names, numbers, strict=True):
                 rounded = None if number is None else round(number, 2)
                 self._columns[name].extend([rounded] if passed == 1 else gap)
         for take_sample in self._followers:

@@ -11,6 +11,7 @@ from itertools import pairwise
 from math import isnan, nan
 
 from .history import SAMPLES_MAX
+from .no_sample import NoSample
 
 #: Maximum number of requested items per service. Above it, the least recently requested item is dropped.
 REQUESTED_MAX = 32
@@ -67,11 +68,17 @@ class ItemHistory:
         for name in [name for name, at_s in self._requested.items() if self._now_s - at_s > REQUESTED_SECONDS]:
             del self._requested[name]
             self._on_requested(self._requested)
-        names = (*self._selected(), *self._requested)
+        try:
+            names = (*self._selected(), *self._requested)
+        except NoSample:
+            names = tuple(self._samples)
         self._samples = {name: self._samples.get(name) or array("d") for name in names}
         gap = () if intervals == 1 and self._is_current() else self._gap * min(intervals, SAMPLES_MAX)
         for name, samples in self._samples.items():
-            samples.extend(gap or (self._now_s, *self._read(name)))
+            try:
+                samples.extend(gap or (self._now_s, *self._read(name)))
+            except NoSample:
+                samples.extend(self._gap)
             del samples[: -SAMPLES_MAX * len(self._gap)]
 
     def _columns(self, samples: Sequence[float]) -> dict[str, list[float | None]]:

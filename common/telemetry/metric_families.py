@@ -7,12 +7,15 @@ callback with `family.watch(read)`.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import Generic, Self, TypeVar
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.utils import floatToGoString
+
+from .no_sample import NoSample
 
 #: Histogram bucket bounds, for all network and disk latencies.
 SECONDS_BOUNDS = (
@@ -24,6 +27,13 @@ UNITS = ("seconds", "bytes", "entries")
 
 #: A sample: the label values and the number.
 Row = tuple[tuple[str, ...], float]
+Item = TypeVar("Item")
+
+
+def measured(read: Callable[[], Iterable[Item]]) -> Iterator[Item]:
+    """Yields the samples of a callback, until it raises `NoSample`."""
+    with suppress(NoSample):
+        yield from read()
 
 
 class Counter:
@@ -141,7 +151,7 @@ class _Watched(Family):
     def rows(self, found: Iterable[Row] = ()) -> dict[tuple[str, ...], float]:
         """Returns the samples from `found` and from the callbacks. Samples with the same labels are added up."""
         rows: dict[tuple[str, ...], float] = {}
-        for values, number in chain(found, *(read() for read in self._watches)):
+        for values, number in chain(found, *map(measured, self._watches)):
             assert len(values) == len(self.label_names), (self.name, values)
             rows[values] = rows.get(values, 0) + number
         return rows

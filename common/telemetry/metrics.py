@@ -8,12 +8,22 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import Metric
 
-from .metric_families import CounterFamily, Family, GaugeFamily, Histogram, HistogramFamily, PauseFamily, Row
+from .metric_families import (
+    CounterFamily,
+    Family,
+    GaugeFamily,
+    Histogram,
+    HistogramFamily,
+    PauseFamily,
+    Row,
+    measured,
+)
 
 RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
@@ -192,7 +202,7 @@ class Metrics:
         """Yields all metrics. The Prometheus registry calls this method."""
         found: defaultdict[str, list[Row]] = defaultdict(list)
         for read in self._reads:
-            for family, values, number in read(queues):
+            for family, values, number in measured(partial(read, queues)):
                 found[family.name].append((values, number))
         for each in self._families:
             yield each.collect(found.get(each.name, ()))

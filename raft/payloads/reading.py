@@ -158,6 +158,8 @@ class PayloadReader:
     async def _needed(self) -> list[Listed]:
         """Returns the damaged payloads that the state still has, and updates `damaged` and `wants_snapshot`."""
         damaged, owner = self.files.damaged.copy(), self._node.machine.payloads
-        needed = [each async for each in in_slices(damaged.items()) if owner and owner.get(each[0]) is not None]
+        if owner is None:
+            return []  # A snapshot is replacing the state, so it is unknown which payloads are needed.
+        needed = [each async for each in in_slices(damaged.items()) if owner.get(each[0]) is not None]
         self._damaged, self.wants_snapshot = len(needed), len(needed) < len(damaged)
         return needed

@@ -18,6 +18,7 @@ from ..core.raft import RaftCore
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from ..errors import StillLoading
 from ..node_view import NodeView
+from ..state_machine import StateMachine
 from ..storage import Recovered
 from .snapshotter import Snapshotter
 
@@ -31,6 +32,9 @@ class _Node(NodeView, Protocol):
     snapshotter: Snapshotter
     is_loading: bool
     is_current: bool
+
+    @property
+    def machine(self) -> StateMachine: ...
 
     def expect(self, snapshot: SnapshotMeta) -> None: ...
 
@@ -77,7 +81,7 @@ class Loading:
     def not_ready_reason(self) -> str:
         """The current loading step and its progress, or "" if the node is not restoring or replaying."""
         node = self._node
-        if not node.is_loading:
+        if not node.is_loading and node.machine.has_state:
             return ""
         if node.snapshotter.restoring is not None:
             return node.snapshotter.not_ready_reason
@@ -88,7 +92,7 @@ class Loading:
         return f"the log is being replayed: {done:.0%}"
 
     def refusal(self) -> StillLoading | None:
-        """Returns the error for a request that timed out because the node is starting, or None in other cases."""
+        """Returns the error for a request that timed out because the node is loading, or None in other cases."""
         node = self._node
         is_catching_up = not node.is_current and node.core.state.leader != NO_NODE
         cause = self.not_ready_reason or (CATCHING_UP if is_catching_up else "")

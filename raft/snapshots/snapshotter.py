@@ -5,8 +5,8 @@
              go to their own files first (`raft.payloads`).
     send     The newest file is sent to a follower in chunks, and can be resumed (`raft.snapshots.transfer`).
     receive  Chunks go to a temporary file. Then the Raft core (the protocol logic) gets the InstallSnapshot.
-    restore  After the log is reset to the snapshot, a thread rebuilds the state machine. The node still replies to
-             heartbeats, but committed entries wait until the restore is done.
+    restore  After the log is reset to the verified snapshot, the old state is freed, and a thread builds the new
+             state. The node still replies to heartbeats, but committed entries wait until the restore is done.
     load     A restore from the node's own snapshot at startup (`raft.snapshots.loading`).
 
 A node takes one snapshot at a time, and restores one at a time. A failed snapshot or transfer is retried later.
@@ -19,6 +19,7 @@ from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
 from itertools import chain
+from math import inf
 from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
@@ -35,6 +36,7 @@ from ..pulse import Pulse
 from ..requests.proposals import Proposals
 from ..storage import Storage, StorageError
 from ..storage.payload_refs import Manifest
+from .freeing import OldState
 from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
 from .yielding import PAUSE_SECONDS, in_slices
@@ -45,6 +47,12 @@ ENCODED_MAX = 16
 RETRY_ENTRIES = 1_000
 #: A snapshot for the sake of the payloads is retried after this time instead, because the group may be idle.
 RETRY_MS = 10_000
+#: A restore waits this long for the readers of the old state, such as a listing. Then it keeps both states in memory.
+READERS_WAIT_SECONDS = 2.0
+#: The pause between two checks for such readers.
+READERS_POLL_SECONDS = 0.25
+#: Event topic for `subscribe`: the state machine has no state until `raft.driver.RESTORED_TOPIC` is announced.
+DROPPED_TOPIC = "raft.dropped"
 
 logger = get_logger("raft.snapshots")
 
@@ -268,6 +276,8 @@ class Snapshotter:
         node = self._node
         wanted = None
         while wanted != self.restoring:
+            if self.restoring is not self._own:
+                await self._drop_state()
             wanted = self.restoring
             self._set_interval(await node.disk.run_aside(self._load))
         assert wanted is not None
@@ -279,6 +289,17 @@ class Snapshotter:
             self.installed += 1
             logger.info("snapshot installed", group=node.group, index=wanted.index)
         node.on_restored(wanted)
+
+    async def _drop_state(self) -> None:
+        """Frees the old state, so that the new state can use its memory."""
+        node = self._node
+        # A snapshot that is being written shares its data with the old state.
+        await node.disk.run_aside(lambda: None)
+        old = OldState(node.machine.drop())
+        node.applier.announce(DROPPED_TOPIC, None)
+        if not await _free(old, READERS_WAIT_SECONDS):
+            logger.info("the old state is still in use and will be freed later", group=node.group)
+            self._start(_free_later(old), "free the old state")
 
     def _load(self) -> int:
         """Restores the newest snapshot, and returns the size of its file."""
@@ -311,6 +332,22 @@ class Snapshotter:
         # Ignore DiskClosed: either the node is stopping, or a disk error has already been reported to it.
         if error is not None and not isinstance(error, DiskClosed):
             self._node.fail(error)
+
+
+async def _free(old: OldState, wait_seconds: float) -> bool:
+    """Frees the state once nothing uses it. Returns False if it is still in use after `wait_seconds`."""
+    while old.is_in_use():
+        if wait_seconds <= 0:
+            return False
+        await asyncio.sleep(READERS_POLL_SECONDS)
+        wait_seconds -= READERS_POLL_SECONDS
+    async for _ in in_slices(old.free()):
+        pass
+    return True
+
+
+async def _free_later(old: OldState) -> None:
+    await _free(old, inf)
 
 
 async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.Future[None]) -> bool:

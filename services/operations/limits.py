@@ -75,7 +75,7 @@ def watch_limits(context: NodeContext) -> None:
     metrics, log = context.metrics, SparseLog(logger)
 
     def read(named: Collection[str]) -> Iterator[Sample]:
-        for group in context.nodes:
+        for group in (group for group, node in context.nodes.items() if node.machine.has_state):
             for name, limit in {**_replicated(context, group), **_fixed(context, group)}.items():
                 yield metrics.mufakat_limit, (group, name), limit.value
                 if limit.used is not None:

@@ -158,9 +158,12 @@ def watch_pauses(context: NodeContext) -> None:
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
     """Exports the size of each group's idempotency table, which stores responses for requests that may be retried."""
 
+    def with_state() -> list[tuple[str, "Replica"]]:
+        return [(group, node) for group, node in nodes.items() if node.machine.has_state]
+
     def watch(family: GaugeFamily, value: Callable[[IdempotencyTable], float]) -> None:
         def read() -> Iterable[Row]:
-            return [((group,), value(node.machine.idempotency)) for group, node in nodes.items()]
+            return [((group,), value(node.machine.idempotency)) for group, node in with_state()]
 
         family.watch(read)
 
@@ -169,7 +172,7 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
 
     # A restarted node forgets the same keys again while it replays its log. They must not count as new losses.
     def forgotten() -> Iterable[Row]:
-        for group, node in nodes.items():
+        for group, node in with_state():
             yield (group,), node.machine.idempotency.forgotten_early if node.is_current else 0
 
     def start_counting(node: "Replica", event: None) -> None:

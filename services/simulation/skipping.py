@@ -147,7 +147,8 @@ class Skipping:
     def _awake(self, group: str) -> list[Replica]:
         nodes = self._world.nodes.values()
         awake = [node.context for node in nodes if node.context is not None and not node.is_frozen]
-        return [context.nodes[group] for context in awake if group in context.nodes]
+        replicas = [context.nodes[group] for context in awake if group in context.nodes]
+        return [each for each in replicas if each.machine.has_state]
 
     def _leading(self) -> list[Replica]:
         return [

@@ -26,7 +26,8 @@ def _moment_of(machine: CacheMachine) -> str:
 def moment_at_leader(world: World) -> str:
     """Returns one of `MOMENTS`, or "" if there is no leader or no large commit."""
     leader = world.leader("cache")
-    return "" if leader is None else _moment_of(leader.context.nodes["cache"].machine.inner)
+    machine = leader and leader.context.nodes["cache"].machine
+    return _moment_of(machine.inner) if machine and machine.has_state else ""
 
 
 @contextmanager
@@ -55,7 +56,9 @@ def large_commits_counted(world: World) -> Iterator[None]:
         if node.group == "cache":
             node.subscribe(RESTORED_TOPIC, on_restored)
             node.subscribe(OPENING_TOPIC, on_opening)
-            world.loop.process.on_death.append(lambda: node.leads and count("leader killed", node.machine.inner))
+            world.loop.process.on_death.append(
+                lambda: node.leads and node.machine.has_state and count("leader killed", node.machine.inner)
+            )
         start(node)
 
     with patch.object(RaftNode, "start", observed_start), patch.object(CacheMachine, "snapshot", counted_snapshot):

@@ -80,7 +80,7 @@ class LockInvariants:
         for node in self.run.world.nodes.values():
             here = node.context
             replica = here.nodes.get("lock") if here is not None else None
-            if here is None or replica is None:
+            if here is None or replica is None or not replica.machine.has_state:
                 continue
             machine: LockMachine = replica.machine.inner
             state = (here.boot, replica.applier.applied_index)
@@ -122,7 +122,7 @@ class LockInvariants:
     def _look_at_the_dead(self) -> None:
         run, world = self.run, self.run.world
         leader = world.leader("lock")
-        if leader is None or leader.context is None:
+        if leader is None or leader.context is None or not leader.context.nodes["lock"].machine.has_state:
             self._leading = ("", "", 0)
             return
         replica = leader.context.nodes["lock"]

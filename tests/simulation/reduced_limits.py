@@ -25,7 +25,7 @@ IMPORTED_LIMITS = ("LARGE_PAYLOAD_BYTES", "FETCH_BYTES_MAX", "SEGMENT_IDS")
 
 
 def _may_take_snapshot(node: Any) -> bool:
-    return node.group != "cache" or bool(node.machine.inner.store.unsettled)
+    return node.group != "cache" or (node.machine.has_state and bool(node.machine.inner.store.unsettled))
 
 
 def _payload_bounds(plan: Plan) -> Iterator[tuple[Any, str, float]]:

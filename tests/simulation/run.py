@@ -392,6 +392,8 @@ class Run:
             for replica in here.nodes.values() if here else ():
                 if len(replica.proposals) or replica.proposals.memory_bytes or len(replica.reads):
                     return False
+            if here and not all(replica.machine.has_state for replica in here.nodes.values()):
+                return False
             if here and Forwarder in here.parts:
                 forwarder, cache = here.parts[Forwarder], here.nodes["cache"]
                 store = cache.machine.inner.store

@@ -2,6 +2,8 @@
 
 Before an operation proposes a command, it may read local state, such as the attributes of a queue. That state may
 be stale just after a start. So the requests of all client protocols wait at this gate first.
+
+The gate closes again while the node has no state, because it is installing a leader's snapshot.
 """
 
 import asyncio
@@ -11,10 +13,12 @@ from functools import partial
 from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
+from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import Overloaded, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS, StepTimer
 from mufakat_server.raft.requests.startup_read import CURRENT_TOPIC
+from mufakat_server.raft.snapshots.snapshotter import DROPPED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 
@@ -22,16 +26,22 @@ class StartGate:
     """Holds requests, then starts them in order of arrival. Writes sent over one WebSocket must keep their order.
 
     Args:
-        on_open: called when the node has caught up and no request waits. Later requests need not call `wait`.
+        closed: the table of closed gates by group. The gate lists itself there while requests must call `wait`.
     """
 
-    def __init__(self, node: Replica, on_open: Callable[[], object]) -> None:
+    def __init__(self, node: Replica, closed: dict[str, "StartGate"]) -> None:
         self._node = node
-        self._on_open = on_open
+        self._closed = closed
         #: The future of each request, and the timer that fails it.
         self._waiting: OrderedDict[asyncio.Future[None], StepTimer] = OrderedDict()
         self._opened = asyncio.Event()
-        node.subscribe(CURRENT_TOPIC, self._release)
+        self._chore: asyncio.Task[None] | None = None
+        #: True from the start of the node, or the drop of its state, until the waiting requests may start.
+        self._holds = True
+        closed[node.group] = self
+        node.subscribe(DROPPED_TOPIC, self._close)
+        node.subscribe(RESTORED_TOPIC, self._maybe_open)
+        node.subscribe(CURRENT_TOPIC, self._maybe_open)
         node.subscribe(CLOSED_TOPIC, self._fail_all)
 
     async def wait(self, deadline_ms: int) -> None:
@@ -59,20 +69,44 @@ class StartGate:
             self._waiting.pop(future, None)
 
     async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Runs `work` after the gate has opened. Use it for background tasks that read the state machine."""
-        await self._opened.wait()
-        # Give `work` its own task. The simulator identifies periodic tasks by the name of their outermost coroutine.
-        await asyncio.create_task(work())
+        """Runs `work` while the gate is open. Use it for the group's background task that reads the state machine.
+        The task is cancelled when the gate closes, and starts anew when it opens."""
+        caller = asyncio.current_task()
+        assert caller is not None
+        while True:
+            while not self._opened.is_set():
+                await self._opened.wait()
+            # `work` needs its own task. The simulator identifies periodic tasks by their outermost coroutine.
+            self._chore = asyncio.create_task(work())
+            try:
+                return await self._chore
+            except asyncio.CancelledError:
+                if caller.cancelling():
+                    raise
 
-    def _release(self, _: object = None) -> None:
+    def _close(self, _: object) -> None:
+        self._holds = True
+        self._closed[self._node.group] = self
+        self._opened.clear()
+        if self._chore is not None:
+            self._chore.cancel()
+
+    def _maybe_open(self, _: object) -> None:
+        if self._holds and self._node.is_current and self._node.machine.has_state:
+            self._holds = False
+            self._release()
+
+    def _release(self) -> None:
         """Lets a limited number of waiting requests start in each iteration of the event loop.
 
         The gate opens only in an iteration in which no request waits. Otherwise a new request could overtake a
         request that was woken up but has not run yet.
         """
+        if self._holds:
+            return
         if not self._waiting:
             self._opened.set()
-            self._on_open()
+            self._closed.pop(self._node.group, None)
             return
         for _ in range(min(len(self._waiting), WAKEUP_BUDGET)):
             future, _timer = self._waiting.popitem(last=False)
@@ -81,7 +115,7 @@ class StartGate:
         asyncio.get_running_loop().call_soon(self._release)
 
     def _expire(self, future: asyncio.Future[None]) -> None:
-        if not future.done() and not self._node.is_current:
+        if not future.done() and self._holds:
             future.set_exception(self._node.why_no_leader())
 
     def _fail_all(self, error: RaftError) -> None:

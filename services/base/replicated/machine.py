@@ -8,11 +8,12 @@ all members support. With log version 0, the group follows the rules of the olde
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import Any, Generic, NamedTuple, Protocol, cast
+from typing import Any, Generic, NamedTuple, NoReturn, Protocol, cast
 
 from typing_extensions import TypeVar
 
 from mufakat_server.common.wire import pack
+from mufakat_server.raft.errors import StateDropped
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext, PayloadOwner
 
 from .chunks import Record, chunks_of, records_in
@@ -107,6 +108,19 @@ class Version0Rules(NamedTuple):
     apply_once: Callable[..., CommandResult]
 
 
+class _Dropped:
+    """Takes the place of a dropped state. Every read fails, so that no reader can mistake it for an empty state."""
+
+    #: The node keeps running its payload tasks and proposing commands.
+    payloads = None
+
+    def can_batch(self, command: object) -> bool:
+        return False
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise StateDropped()
+
+
 class ReplicatedMachine(Generic[MachineT]):
     """Implements `raft.state_machine.StateMachine` around the state machine of one service.
 
@@ -134,9 +148,11 @@ class ReplicatedMachine(Generic[MachineT]):
         #: decreases.
         self.version = begins
         #: The service's state machine. `restore` replaces `inner` and `idempotency`, so keep no references to them.
+        #: Outside of requests, `apply` events and chores, check `has_state` before reading them.
         self.inner: MachineT
         self.idempotency: IdempotencyTable
         self.idempotency, self.inner = self._empty_state(begins)
+        self.has_state = True
         commands: tuple[type[Command], ...] = (*self.inner.COMMANDS, *_COMMANDS)
         self._commands = {cls.OP: cls for cls in commands}
         assert len(self._commands) == len(commands), "two commands share an OP"
@@ -247,6 +263,12 @@ class ReplicatedMachine(Generic[MachineT]):
             head.append(limits)
         return chunks_of([*head, count], chain(stored, self.inner.snapshot(self.version)), self.version)
 
+    def drop(self) -> list[object]:
+        roots: list[object] = [self.idempotency, self.inner]
+        self.has_state = False
+        self.idempotency = self.inner = cast(Any, _Dropped())
+        return roots
+
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Builds a new state from a snapshot, and then replaces the current state with it. This may run on another
         thread if no entry is applied in the meantime.
@@ -265,6 +287,7 @@ class ReplicatedMachine(Generic[MachineT]):
         idempotency.restore(next(records) for _ in range(count))
         inner.restore(records)
         self.idempotency, self.inner, self.version = idempotency, inner, version
+        self.has_state = True
 
     def begin_version0(self) -> None:
         """Switches to log version 0. Call this before the first entry if the group's log began with that version."""

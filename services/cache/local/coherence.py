@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.snapshots.snapshotter import DROPPED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.directory import STATES, I
@@ -50,6 +51,8 @@ class Coherence:
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
         metrics.cache_lines.watch(self._lines_by_state)
         node.subscribe(TRANSITION_TOPIC, self.on_transitions)
+        # Without a local line, a read does not look at the state, but waits until the snapshot is installed.
+        node.subscribe(DROPPED_TOPIC, lambda _: self._held.clear())
 
     @property
     def store(self) -> LineStore:
@@ -87,6 +90,8 @@ class Coherence:
         self.grant_all((key,), version)
 
     def grant_all(self, keys: Iterable[str], version: int) -> None:
+        if not self._node.machine.has_state:
+            return
         find, held = self._node.machine.inner.store.line, self._held
         for key in keys:
             line = find(key)

@@ -256,6 +256,8 @@ class FillCoordinator:
 
     def _return_if_unused(self, key: str) -> None:
         """Queues this node's lease of `key` to be given back, unless a caller has it or is about to get it."""
+        if not self._node.machine.has_state:
+            return  # `_on_restored` checks all leases.
         wait_list = self._wait_lists.get(key)
         lease = self._node.machine.inner.store.fill_lease(key)
         grant_index = None if lease is None else lease.grant_index_of(self._asker)
@@ -279,19 +281,18 @@ class FillCoordinator:
             while wait_list.news and wait_list.callers:
                 wait_list.news = False
                 callers = tuple(wait_list.callers)
-                claimant = self._claimant(key, callers)
+                claimant = self._claimant(key, callers) if self._node.machine.has_state else callers[0]
                 claimant.await_result()
                 deadline_ms = max([caller.deadline_ms for caller in callers])
                 try:
                     command = await self._fill_command(key, claimant, deadline_ms)
                     result = await propose(self._node, command, deadline_ms=deadline_ms)
+                    self._on_result(key, wait_list, callers, claimant.claim, result)
                 except RaftError as error:
                     # There is no leader, or the outcome is unknown. Retry: a repeated `Fill` gets the same lease.
                     if any([caller.keep_waiting(error) for caller in callers]):
                         wait_list.news = True
                         await asyncio.sleep(RETRY_S)
-                else:
-                    self._on_result(key, wait_list, callers, claimant.claim, result)
         except Exception as error:
             # Also fail the callers that arrived in the meantime, because no other task would serve them.
             _settle(tuple(wait_list.callers), error)

@@ -82,6 +82,10 @@ class LocalLines:
         if granted is not None:
             self.bytes -= granted.size
 
+    def clear(self) -> None:
+        self._granted.clear()
+        self.bytes = 0
+
     def _enforce_count(self, key: str) -> None:
         """Enforces the limit on the number of lines after `key` was added."""
         if len(self._granted) > self._lines_max:

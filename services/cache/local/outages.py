@@ -26,6 +26,7 @@ from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.quorum import quorum_value
+from mufakat_server.raft.errors import StateDropped
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_as_leader
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC
@@ -114,7 +115,7 @@ class Outages:
 
     def _on_report(self, member: str, body: bytes) -> None:
         """A report may have been delayed, so it can only start a refresh."""
-        with suppress(WireError):
+        with suppress(WireError, StateDropped):
             offsets = Offsets(*_unpack_clocks(body)).shifted(-self._node.cluster_time_ms())
             if member not in self._logged or not Reading(offsets, offsets).matches(self._logged[member]):
                 self._is_due.set()
@@ -169,6 +170,8 @@ class Outages:
         if node.machine.version < SetClocks.SINCE:
             return
         readings = await self._read_members()
+        if not node.machine.has_state:
+            return
         logged = self._logged
         is_current = all(member in logged and each.matches(logged[member]) for member, each in readings.items())
         if self._leads(period) and not is_current:

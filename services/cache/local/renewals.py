@@ -77,7 +77,7 @@ class Renewals:
         try:
             return await self._keep(key, token, lease_ms, wait_s, deadline_ms, changed)
         except asyncio.CancelledError:
-            if node.closed is None and (self._left_ms(key, token) or 0) > GRACE_MS:
+            if node.closed is None and node.machine.has_state and (self._left_ms(key, token) or 0) > GRACE_MS:
                 self._abandoned.add(key, (key, token))
             raise
         finally:

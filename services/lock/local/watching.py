@@ -72,6 +72,8 @@ class LockWatches:
         watch = Watch()
         watch.unsent.append(machine.holding(key))
         machine.observe(self._by_key, self._on_changed)
+        # A watch may outlive this state machine, and must not keep it in memory.
+        del machine
         self._by_key.setdefault(key, []).append(watch)
         self.count += 1
         try:

@@ -37,6 +37,8 @@ PUSH_BATCH_MAX = 32
 UNACKED_MAX = 10_000
 #: Grace period in which a disconnected consumer can extend its deliveries through another connection.
 GRACE_SECONDS = 1.0
+#: Stands for the end of a visibility timeout that this node could not read. Such a delivery is not requeued early.
+UNKNOWN_DUE_MS = 1
 
 #: Message id, receipt, and the end of the visibility timeout.
 Delivery = tuple[int, str, int]
@@ -132,6 +134,8 @@ class Unacked:
 
     def _due_ms(self, message_id: int) -> int:
         """Returns the end of the visibility timeout, or 0 if the delivery has ended."""
+        if not self._node.machine.has_state:
+            return self._unacked[message_id][1] or UNKNOWN_DUE_MS
         message = store_of(self._node).messages.get(message_id)
         if message is None or message.state != IN_FLIGHT or str(message.receipt) != self._unacked[message_id][0]:
             return 0
@@ -185,7 +189,7 @@ async def subscribe(
             messages: list[DeliveryResult] = []
             while not messages:
                 # A stale local read is safe: if this node applies a new message later, it wakes the waiter.
-                is_ready = queries.has_ready(store_of(node), queue)
+                is_ready = node.machine.has_state and queries.has_ready(store_of(node), queue)
                 if not is_ready and not await wait_ready(call, node, queue, waiter, inf):
                     return
                 command = Dequeue(queue, count, visibility_ms, waits=True, **consumer_args(call, consumer))

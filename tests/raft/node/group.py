@@ -83,6 +83,7 @@ class ListMachine:
     version = begins = known = FIRST_VERSION
     join = b"+".join
     payloads = None
+    has_state = True
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []
@@ -102,8 +103,13 @@ class ListMachine:
     def snapshot(self) -> Iterator[bytes]:
         return iter(tuple(self.commands))
 
+    def drop(self) -> list[object]:
+        old, self.commands, self.has_state = self.commands, [], False
+        return [old]
+
     def restore(self, chunks: Iterable[bytes]) -> None:
         self.commands = list(chunks)
+        self.has_state = True
 
 
 class Group:

@@ -46,7 +46,8 @@ class SubscriptionTable:
         self._bytes = 0
         self._node.subscribe(SUBSCRIPTIONS_TOPIC, self._on_applied)
         self._node.subscribe(RESTORED_TOPIC, self._on_restored)
-        self._on_restored(None)
+        if self._node.machine.has_state:
+            self._on_restored(None)
 
     @property
     def replicated(self) -> Subscriptions:

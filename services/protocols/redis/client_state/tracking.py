@@ -154,7 +154,7 @@ class Tracking:
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
         """Tracks the keys that the client has read. `versions` maps each key to the version that was read, or to 0
         for a missing key. The caller must send the reply next, with no `await` in between."""
-        if len(versions) > NOTED_KEYS_MAX:
+        if len(versions) > NOTED_KEYS_MAX or not self._node.machine.has_state:
             client.on_lost()
             return
         store = self._node.machine.inner.store

@@ -219,6 +219,8 @@ class Waiters:
 
     def _wake(self) -> None:
         changed, self._changed, left = self._changed, {}, WOKEN_PER_TURN_MAX
+        if not self._node.machine.has_state:
+            return  # All keys are examined after the restore.
         for name in changed:
             for queue in self._queues.get(name, {}).values():
                 left = self._wake_queue(queue, left)

@@ -32,7 +32,8 @@ class Statistics:
 
     def measure(self) -> None:
         """Updates the command rate and the peak. The listener calls this about once a second."""
-        self.peak_bytes()
+        if replica_of(self._context).machine.has_state:
+            self.peak_bytes()
         now_ms, commands = self._context.environment.clock_ms(), self._counts.count()
         if now_ms > self._measured_ms:
             self.commands_per_s = round(1000 * (commands - self._measured_commands) / (now_ms - self._measured_ms))

@@ -28,7 +28,8 @@ class Subscribers:
         self._patterns = PatternIndex()
         node.subscribe(SUBSCRIPTIONS_TOPIC, self._on_applied)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
-        self._on_restored(None)
+        if node.machine.has_state:
+            self._on_restored(None)
 
     def tables(self, kind: int) -> list[dict[bytes, int]]:
         """Returns {name: number of subscribers} for each connected node that has subscriptions of this kind."""

@@ -43,7 +43,7 @@ def is_lost(
     """Returns True if `outcome` must not report success. `waited_ms` is the local time since it was sent."""
     if each.ttl_ms > (node.cluster_time_ms() - replied.time_ms if is_current else waited_ms):
         return False
-    line = node.machine.inner.store.line(each.name)
+    line = node.machine.inner.store.line(each.name) if is_current else None
     is_replaced = not is_current or (line is not None and line.version > replied.index)
     # A leader of log version 9 also marks whole transactions and scripts that carry data.
     is_lock = each.is_lock and (each.is_plain is not None or outcome is OK)

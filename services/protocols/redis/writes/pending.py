@@ -51,6 +51,7 @@ class Pending(Struct, eq=False):
         outcomes = outcomes_of(reply, replied.pieces[1:], is_transaction=self.request.is_transaction)
         if reply.expiring:
             node = replica_of(context)
+            is_current = is_current and node.machine.has_state
             waited_ms = node.now_ms() - self.since_ms
             lost = [
                 each

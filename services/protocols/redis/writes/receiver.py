@@ -45,7 +45,8 @@ class Receiver:
         node.subscribe(OPENING_TOPIC, self._on_opening)
         node.subscribe(FAILED_TOPIC, self._on_failed)
         node.pulse.listeners.append(self._close_stalled)
-        self._on_opening(None)
+        if node.machine.has_state:
+            self._on_opening(None)
 
     def accept(self, node: str, message: ForwardedRequests) -> None:
         """Takes requests for the current term. Call this only at the leader."""
