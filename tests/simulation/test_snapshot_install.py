@@ -10,7 +10,7 @@ from mufakat_server.raft.errors import StateDropped, StillLoading
 from mufakat_server.raft.snapshots import snapshotter
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.protocols.redis.tools import Refused, said
+from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
 
@@ -115,7 +115,7 @@ def test_no_request_sees_the_gap(gap):
     responses, replies = read_all()
     assert [status for status, _ in responses] == [503] * len(READS)
     assert all("snapshot is being restored" in text for _, text in responses)
-    assert all(isinstance(reply, Refused) for reply in replies)
+    assert all(reply.startswith("LOADING") for reply in replies)
     assert [each.machine.version for each in gap.replicas] == versions
     for replica in gap.replicas:
         with pytest.raises(StateDropped):
@@ -123,6 +123,16 @@ def test_no_request_sees_the_gap(gap):
 
     gap.end()
     check_served()
+
+
+def test_redis_commands_that_only_describe_the_state_report_the_loading(gap):
+    async def describe():
+        client = await connect(gap.node)
+        return await client.together(("INFO",), ("INFO", "stats"), ("CONFIG", "GET", "maxmemory"), ("RANDOMKEY",))
+
+    gap.begin()
+
+    assert [reply.split()[0] for reply in gap.world.run(describe())] == ["LOADING"] * 4
 
 
 def test_metrics_and_history_omit_the_state(gap):

@@ -228,6 +228,7 @@ def randomkey_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @connection("randomkey", 1)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
+    await session.call.context.wait_started(session.call.group, session.call.deadline_ms)
     store, database = session.call.context.parts[Coherence].store, session.database
     random, allowed = session.call.context.environment.random, session.call.key_prefixes
     # If there are many keys, start at a random position. If no key follows it, start at the first key.

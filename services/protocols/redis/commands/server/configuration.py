@@ -38,7 +38,10 @@ class Parameter(NamedTuple):
 
 
 def _store(session: Session) -> LineStore:
-    return session.call.node().machine.inner.store
+    node = session.call.node()
+    if not node.machine.has_state:
+        raise node.why_no_leader()
+    return node.machine.inner.store
 
 
 def _integer(text: str, lowest: int = NUMBER_MIN) -> int:

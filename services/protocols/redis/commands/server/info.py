@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from mufakat_server.raft.errors import StateDropped
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.cache.replica import replica_of
@@ -173,7 +174,10 @@ def info(session: Session, arguments: Arguments) -> Any:
     for title, fields_of in _SECTIONS.items():
         is_default = b"default" in wanted and title != "Commandstats"
         if is_default or wanted & {b"all", b"everything", title.lower().encode()}:
-            lines = (f"{key}:{value}\r\n" for key, value in fields_of(session).items())
+            try:
+                lines = [f"{key}:{value}\r\n" for key, value in fields_of(session).items()]
+            except StateDropped:
+                raise session.call.node().why_no_leader() from None
             texts.append(f"# {title}\r\n{''.join(lines)}")
     return "\r\n".join(texts).encode()
 
