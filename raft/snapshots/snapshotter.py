@@ -43,6 +43,8 @@ from .yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
+#: Maximum number of entries that one turn drops from memory. Freeing a million at once would delay heartbeats.
+DROPPED_ENTRIES_MAX = 125_000
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
 #: A snapshot for the sake of the payloads is retried after this time instead, because the group may be idle.
@@ -97,7 +99,7 @@ class Snapshotter:
         #: The work units counted up to the last snapshot or restore.
         self._work_before = 0
         self.interval = interval_after(0, node.config)
-        #: True while the in-memory log retains extra entries for followers that are catching up.
+        #: True while the in-memory log retains extra entries, for followers that are catching up or for later turns.
         self.retains_extra_entries = False
         #: The snapshot that the state machine is being restored from, or None.
         self.restoring: SnapshotMeta | None = None
@@ -215,8 +217,9 @@ class Snapshotter:
         node = self._node
         if meta.index > node.core.log.snapshot.index:
             retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
-            self.retains_extra_entries = needed_from < retain_from
-            node.core.snapshot_taken(meta, min(retain_from, needed_from))
+            first = min(retain_from, needed_from, node.core.log.first_index + DROPPED_ENTRIES_MAX)
+            self.retains_extra_entries = first < retain_from
+            node.core.snapshot_taken(meta, first)
 
     def _counted(self, chunks: Iterator[bytes], manifest: Manifest) -> Iterator[bytes]:
         size = sum(map(len, manifest))
@@ -233,12 +236,13 @@ class Snapshotter:
         )
 
     def release_log(self) -> None:
-        """Drops the entries kept for lagging followers, once they have caught up or the leader gives up on them."""
+        """Drops extra entries, once the lagging followers have caught up or the leader gives up on them."""
         core = self._node.core
         retain_from = self._retain_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
-            self.retains_extra_entries = False
-            snapshotting.compact(core, core.log.snapshot, retain_from)
+            first = min(retain_from, core.log.first_index + DROPPED_ENTRIES_MAX)
+            self.retains_extra_entries = first < retain_from
+            snapshotting.compact(core, core.log.snapshot, first)
 
     # Sending and receiving
 

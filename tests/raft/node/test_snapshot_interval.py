@@ -3,6 +3,8 @@
 import pytest
 
 from mufakat_server.common.settings.loading import load_settings
+from mufakat_server.raft.core.log import RaftLog
+from mufakat_server.raft.snapshots import snapshotter
 from mufakat_server.raft.snapshots.interval import interval_after
 from mufakat_server.services.app import _node_config
 from tests.raft.node.group import Group, eventually
@@ -54,3 +56,23 @@ async def test_node_uses_the_grown_interval_also_after_a_restart():
         await node.propose(bytes(11_000))
         await eventually(lambda: node.snapshotter.taken == 1)
         assert node.snapshotter.interval.bytes == 161_000 * 60 // 100
+
+
+@pytest.mark.long
+async def test_long_log_is_compacted_in_steps(monkeypatch):
+    compact, dropped = RaftLog.compact, []
+
+    def counted(log, *arguments):
+        before = log.first_index
+        compact(log, *arguments)
+        dropped.append(log.first_index - before)
+
+    monkeypatch.setattr(RaftLog, "compact", counted)
+    monkeypatch.setattr(snapshotter, "DROPPED_ENTRIES_MAX", 10)
+    async with Group("a", snapshot_entries=35, snapshot_retain_entries=0) as group:
+        node = await group.leader()
+        while node.applier.applied_index < 35:
+            await node.propose(b"x")
+        await eventually(lambda: node.snapshotter.taken and not node.snapshotter.retains_extra_entries)
+
+    assert dropped == [10, 10, 10, 5]
