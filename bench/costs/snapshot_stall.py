@@ -102,7 +102,7 @@ async def snapshot(node: RaftNode) -> None:
 
 
 async def restore(node: RaftNode) -> None:
-    """Restores the snapshot like a follower: builds a new state machine while the old state machine keeps serving."""
+    """Restores the snapshot like a follower: frees the old state, and builds the new one on a thread."""
     installed = node.snapshotter.installed
     node.snapshotter.restore(node.core.log.snapshot)
     await wait_for(lambda: node.snapshotter.installed > installed)

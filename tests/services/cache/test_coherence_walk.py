@@ -50,6 +50,7 @@ class Replica:
         self.id = id
         self.walk = walk
         self.inner = CacheMachine()
+        self.has_state = True
         self.applied = 0
         self.lease = True
         self.listeners: list[tuple[str, Callable[[Any], None]]] = []
