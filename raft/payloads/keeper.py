@@ -126,14 +126,14 @@ class PayloadKeeper:
         # Ask the thread, because a compaction may be moving needed payloads to a new file.
         hold.number = self._files.last_number and await self._node.disk.run_aside(lambda: self._files.last_number)
 
-    @property
-    def wants_snapshot(self) -> bool:
-        """True if a snapshot would free much disk space or memory."""
+    def wants_snapshot(self, interval_bytes: int) -> bool:
+        """Returns True if a snapshot would free much disk space or memory. `interval_bytes` is the log that is due
+        between two snapshots. It grows with their cost, and so do the thresholds here."""
         owner, listed = self._node.machine.payloads, self._files.used_bytes
         if owner is None:
             return False
-        change = owner.large_bytes - listed
-        return -change >= max(UNUSED_BYTES_MIN, listed // 4) or change >= self._node.config.snapshot_bytes
+        change, growth = owner.large_bytes - listed, interval_bytes - self._node.config.snapshot_bytes
+        return -change >= max(UNUSED_BYTES_MIN + growth, listed // 4) or change >= interval_bytes
 
     def maybe_free(self) -> None:
         """Starts to free disk space, if there may be any to free. Do not call it while a snapshot is being taken."""

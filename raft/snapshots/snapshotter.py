@@ -163,7 +163,8 @@ class Snapshotter:
         self._receiving.maybe_end_copy()
         self.reader.maybe_restore()
         self.keeper.maybe_free()
-        if (self.keeper.wants_snapshot or self.reader.wants_snapshot) and node.core.now_ms >= self._not_before_ms:
+        is_wanted = self.keeper.wants_snapshot(self.interval.bytes) or self.reader.wants_snapshot
+        if is_wanted and node.core.now_ms >= self._not_before_ms:
             self._begin_taking()
 
     def _begin_taking(self) -> bool:

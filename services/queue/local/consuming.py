@@ -138,7 +138,7 @@ async def wait_ready(
         if call.is_disconnected():
             return False
         # Check the idempotency key too: an earlier attempt of this request may have been woken and taken the message.
-        if queries.has_ready(store_of(node), queue) or call.has_known_key():
+        if node.machine.has_state and (queries.has_ready(store_of(node), queue) or call.has_known_key()):
             return True
     return False
 

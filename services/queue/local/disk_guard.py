@@ -52,7 +52,8 @@ class DiskGuard:
         """Handles a measurement of this node's disk. Returns the seconds until the next one is needed."""
         context, node = self._context, self._node
         # If a disk is full without warning, its node rejects all writes, and the other nodes continue without it.
-        if node.machine.version < ReportDisk.SINCE or not (space.free_bytes or self._is_short):
+        is_full = not space.free_bytes and not self._is_short
+        if is_full or node.machine.version < ReportDisk.SINCE or not node.machine.has_state:
             return CHECK_SECONDS
         margin = min(MARGIN_BYTES, space.total_bytes // MARGIN_DIVISOR) + self._snapshot_bytes()
         context.disk_margin_bytes = margin

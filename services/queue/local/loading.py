@@ -10,6 +10,7 @@ from functools import partial
 from itertools import chain, islice
 
 from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.shielding import shield
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.storage.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
@@ -58,9 +59,7 @@ class PayloadLoader:
             listed = {*needed, *self._uncached(queue, count + AHEAD_MAX, bytes_max)}
             task = self._reading[queue] = self._background.start("read payloads", self._fill(sorted(listed)))
             task.add_done_callback(partial(self._on_read, queue))
-        # Unlike awaiting the task, this does not cancel the shared read if the request is cancelled.
-        await asyncio.wait((task,))
-        unreadable = task.result()
+        unreadable = await shield(task)
         return [message_id for message_id, _ in needed if message_id in unreadable]
 
     async def load(self, listed: Sequence[Listed]) -> dict[int, bytes]:
