@@ -14,14 +14,15 @@ is not truncated. Always verify the whole backup before using any part of it.
 import struct
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from zlib import crc32
 
 from ..core.types import SnapshotMeta
+from .checking import Progress, no_progress
 from .errors import CorruptSnapshot
 from .files import REAL_FILES, File
-from .payload_refs import Manifest, Payload, listed_in_all
+from .payload_refs import Manifest, Payload, bytes_of, listed_in_all
 from .record import (
     BACKUP_MAGIC,
     FILE_HEADER_BYTES,
@@ -34,7 +35,7 @@ from .record import (
     encode_record,
     read_record,
 )
-from .snapshot_file import Page, SnapshotEncoder, read_chunks, read_snapshot
+from .snapshot_file import Page, SnapshotEncoder, read_snapshot
 
 #: Maximum length of the payloads in one record, unless it has only one payload.
 BACKUP_RECORD_BYTES = 1 << 20
@@ -69,6 +70,12 @@ class Backup:
     head: BackupHead
     meta: SnapshotMeta
     end: SnapshotEnd
+    manifest: Manifest = field(default=(), repr=False)
+
+    @property
+    def size(self) -> int:
+        """The bytes of the state, including its payloads."""
+        return self.end.size + bytes_of(listed_in_all(self.manifest))
 
     @property
     def checksum(self) -> int:
@@ -91,7 +98,7 @@ class BackupEncoder(SnapshotEncoder):
         return header + head + super().begin()
 
 
-def verify_backup(path: Path) -> Backup:
+def verify_backup(path: Path, progress: Progress = no_progress) -> Backup:
     """Verifies a whole backup file and returns its metadata.
 
     Raises:
@@ -104,26 +111,37 @@ def verify_backup(path: Path) -> Backup:
         pages: list[bytes] = []
         # The pages precede the payloads, so the list is complete when the iteration starts.
         expected = listed_in_all(pages)
-        for part in read_snapshot(_OffsetView(file, start), path):
+        view, has_payloads = _OffsetView(file, start), False
+        size = view.size()
+        for part in read_snapshot(view, path):
+            progress(view.position, size)
             if isinstance(part, SnapshotMeta):
                 meta = part
             elif isinstance(part, SnapshotEnd):
                 end = part
+            elif isinstance(part, list):
+                has_payloads = True
+                if any((key, ref) != next(expected, None) for key, ref, _ in part):
+                    raise CorruptSnapshot(str(path), start, "the payloads do not match the manifest")
+            elif has_payloads:
+                raise CorruptSnapshot(str(path), start, "a part of the state follows the payloads")
             elif isinstance(part, Page):
                 pages.append(part.data)
-            elif isinstance(part, list) and any((key, ref) != next(expected, None) for key, ref, _ in part):
-                raise CorruptSnapshot(str(path), start, "the payloads do not match the manifest")
     if next(expected, None) is not None:
         raise CorruptSnapshot(str(path), start, "payloads are missing")
     assert meta is not None and end is not None
-    return Backup(path, head, meta, end)
+    return Backup(path, head, meta, end, tuple(pages))
 
 
 def backup_chunks(path: Path) -> Iterator[bytes]:
     """Yields the snapshot chunks of a backup. Call `verify_backup` first. Both functions raise the same errors."""
     with closing(REAL_FILES.open_readonly(path)) as file:
         _, start = _read_head(file, path)
-        yield from read_chunks(_OffsetView(file, start), path)
+        for part in read_snapshot(_OffsetView(file, start), path):
+            if isinstance(part, list):
+                return  # Only payloads follow, and they can be gigabytes.
+            if isinstance(part, bytes):
+                yield part
 
 
 def backup_payloads(path: Path) -> Iterator[Payload]:
@@ -173,9 +191,13 @@ class _OffsetView:
     def __init__(self, file: File, start: int) -> None:
         self._file = file
         self._start = start
+        #: The end of the last read.
+        self.position = 0
 
     def read(self, offset: int, size: int) -> bytes:
-        return self._file.read(self._start + offset, size)
+        data = self._file.read(self._start + offset, size)
+        self.position = offset + len(data)
+        return data
 
     def size(self) -> int:
         return self._file.size() - self._start

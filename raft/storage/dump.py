@@ -6,12 +6,16 @@ then looks like a torn write.
 
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..core.types import Entry, SnapshotMeta
-from .errors import CorruptSnapshot, CorruptStorage, UnknownFormat
+from .checking import PayloadDamage, describe_damage, read_beside_node
+from .errors import CorruptPayloads, CorruptSnapshot, CorruptStorage, UnknownFormat
 from .files import REAL_FILES, Files
+from .payload_file import number_of, open_payload_file
+from .payload_refs import PAIR_BYTES, Manifest, bytes_of, listed_in_all
 from .reading import Recovered, read_directory
 from .record import (
     FILE_HEADER_BYTES,
@@ -29,11 +33,15 @@ from .record import (
 )
 from .recovery import SEGMENT_SUFFIX, read_whole
 from .side_directories import is_side_directory
-from .snapshot_file import inspect
+from .snapshot_file import inspect, read_manifest
 from .snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
 
 #: Describes the content of an entry in one line. Only the services know what a command means.
 DescribeEntry = Callable[[Entry], str]
+
+PAYLOAD_ADVICE = (
+    "The node can start and serve. Run `mufakat repair NODE`, which restores these payloads from the other nodes."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,10 +53,13 @@ class Verification:
     found: Recovered | CorruptStorage | UnknownFormat
     #: Harmless findings, such as a torn last write or a damaged snapshot that is not needed.
     notes: tuple[str, ...]
+    #: The payloads that the snapshot lists, and those of them that a later check could not read.
+    manifest: Manifest = field(default=(), repr=False)
+    damage: tuple[PayloadDamage, ...] = ()
 
     @property
     def ok(self) -> bool:
-        return self.problem is None
+        return self.problem is None and not self.damage
 
     @property
     def problem(self) -> CorruptStorage | UnknownFormat | None:
@@ -59,11 +70,15 @@ class Verification:
         if isinstance(found, Recovered):
             snapshot = found.snapshot
             lines = [
-                f"{self.directory}: ok",
+                f"{self.directory}: {'DAMAGED' if self.damage else 'ok'}",
                 f"  term {found.hard_state.term}, vote {found.hard_state.vote or 'none'}, snapshot "
                 f"{f'{snapshot.index}@{snapshot.term}' if snapshot else 'none'}, "
                 f"entries {snapshot.index + 1 if snapshot else 1} to {found.last_index}",
             ]
+            if self.manifest:
+                lines.append(f"  {_manifest(self.manifest)}")
+            if self.damage:
+                lines += [*(f"  problem: {line}" for line in describe_damage(self.damage)), f"  {PAYLOAD_ADVICE}"]
         else:
             lines = [f"{self.directory}: DAMAGED", f"  problem: {found}"]
         return "\n".join([*lines, *(f"  note: {note}" for note in self.notes)])
@@ -94,17 +109,22 @@ def _holds_log(directory: Path) -> bool:
 
 
 def verify(directory: Path, *, files: Files = REAL_FILES) -> Verification:
-    """Runs the checks that a node runs at startup, and also verifies every snapshot file."""
+    """Runs the checks that a node runs at startup, and also verifies every snapshot file. Reads no payloads."""
+
+    def read() -> tuple[Recovered, Manifest]:
+        found = read_directory(directory, files=files)
+        return found, found.manifest()
+
     notes = _damaged_snapshots(files, directory)
     try:
-        found = read_directory(directory, files=files)
+        found, manifest = read_beside_node(files, directory, read)
     except (CorruptStorage, UnknownFormat) as error:
         return Verification(directory, error, tuple(notes))
     if found.cut_bytes:
         notes.append(f"the last write is torn; the next start truncates {found.cut_bytes} bytes")
     if found.damaged_snapshot and found.snapshot is not None:
         notes.append(f"the snapshot at {found.snapshot.index} replaces the damaged {found.damaged_snapshot}")
-    return Verification(directory, found, tuple(notes))
+    return Verification(directory, found, tuple(notes), manifest)
 
 
 def dump(
@@ -113,12 +133,17 @@ def dump(
     """Yields a description of every file in the directory, with one line per log record or damaged range."""
     for name in files.names(directory):
         path = directory / name
-        if name.endswith(SEGMENT_SUFFIX):
-            yield from _dump_segment(files, path, describe_entry)
-        elif name.endswith((SNAPSHOT_SUFFIX, SNAPSHOT_SUFFIX + DAMAGED_SUFFIX)):
-            yield _dump_snapshot(files, path)
-        else:
-            yield name
+        try:
+            if name.endswith(SEGMENT_SUFFIX):
+                yield from _dump_segment(files, path, describe_entry)
+            elif name.endswith((SNAPSHOT_SUFFIX, SNAPSHOT_SUFFIX + DAMAGED_SUFFIX)):
+                yield _dump_snapshot(files, path)
+            elif (number := number_of(name)) is not None:
+                yield _dump_payloads(files, path, number)
+            else:
+                yield name
+        except FileNotFoundError:
+            yield f"{name}: no longer exists"
 
 
 def _damaged_snapshots(files: Files, directory: Path) -> list[str]:
@@ -127,7 +152,8 @@ def _damaged_snapshots(files: Files, directory: Path) -> list[str]:
     damages: list[str] = []
     for index, term in snapshots.metas():
         try:
-            snapshots.inspect(SnapshotMeta(index, term))
+            with suppress(FileNotFoundError):  # A running node has deleted it.
+                snapshots.inspect(SnapshotMeta(index, term))
         except (CorruptSnapshot, UnknownFormat) as error:
             damages.append(str(error))
     return damages
@@ -138,7 +164,25 @@ def _dump_snapshot(files: Files, path: Path) -> str:
         info = inspect(files, path)
     except (CorruptSnapshot, UnknownFormat) as error:
         return f"{path.name}: {error}"
-    return f"{path.name}: {_meta(info.meta)}, {info.end.chunks} chunks of {info.end.size} bytes, id {info.id}"
+    with closing(files.open_readonly(path)) as file:
+        manifest = read_manifest(file, path)
+    line = f"{path.name}: {_meta(info.meta)}, {info.end.chunks} chunks of {info.end.size} bytes, id {info.id}"
+    return f"{line}, {_manifest(manifest)}" if manifest else line
+
+
+def _manifest(manifest: Manifest) -> str:
+    count = sum(map(len, manifest)) // PAIR_BYTES
+    return f"manifest with {count} payloads of {bytes_of(listed_in_all(manifest))} bytes"
+
+
+def _dump_payloads(files: Files, path: Path, number: int) -> str:
+    """Describes the list at the start of the file. Does not read the payloads."""
+    try:
+        file = open_payload_file(files, path, number)
+    except (CorruptPayloads, UnknownFormat) as error:
+        return f"{path.name}: {error}"
+    ids = f", message ids {file.keys[0]} to {file.keys[-1]}" if file.keys else ""
+    return f"{path.name}: {len(file.keys)} payloads of {bytes_of(file.listed())} bytes{ids}"
 
 
 def _dump_segment(files: Files, path: Path, describe_entry: DescribeEntry) -> Iterator[str]:

@@ -14,6 +14,7 @@ from pathlib import Path
 from ..core.types import Entry, HardState, Index, SnapshotMeta, Term
 from .errors import CorruptLog, CorruptSnapshot
 from .files import REAL_FILES, Files, Lock
+from .payload_refs import Manifest
 from .recovery import LogContents, read_log
 from .snapshots import Snapshots
 
@@ -52,6 +53,10 @@ class Recovered:
         """Returns the chunks of the snapshot as they were saved. Raises like `Snapshots.load`."""
         assert self.snapshot is not None
         return Snapshots(self.files, self.directory).load(self.snapshot)
+
+    def manifest(self) -> Manifest:
+        """Returns the list of the payloads that the snapshot needs. Raises like `Snapshots.manifest`."""
+        return () if self.snapshot is None else Snapshots(self.files, self.directory).manifest(self.snapshot)
 
 
 def recovered_from(log: LogContents, files: Files, directory: Path) -> Recovered:

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from mufakat_server.common.settings.parsers import SettingsError, parse_folder
-from mufakat_server.raft.storage.dump import Found, dump, verify
+from mufakat_server.raft.storage.dump import Found, dump
 from mufakat_server.services.tools.launcher.access import own_address
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import UsageError
@@ -18,9 +18,11 @@ from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.printing import echo
 from mufakat_server.services.tools.launcher.recovery.backup_files import describe_backup
 from mufakat_server.services.tools.launcher.recovery.backups import CAVEAT, back_up_disk, take_backup
+from mufakat_server.services.tools.launcher.recovery.byte_progress import showing
 from mufakat_server.services.tools.launcher.recovery.data_folders import found_in, quoted, reading_under
 from mufakat_server.services.tools.launcher.recovery.repair import repair_node
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
+from mufakat_server.services.tools.offline.verification import verify_with_payloads
 
 from .node_settings import ENV_FILE, take_env_file
 from .timeout import TIMEOUT
@@ -123,6 +125,8 @@ def repair_command(node: str, timeout_seconds: float | None) -> None:
 
     The damaged files are moved aside, not deleted, and the node joins the affected groups again. Each of these
     groups needs a healthy majority without NODE.
+
+    NODE also reads all payloads of its queues, and replaces the damaged ones while it keeps serving.
     """
     repair_node(LauncherContext.from_environ(timeout_seconds), node)
 
@@ -184,13 +188,14 @@ def dump_command(directory: Path) -> None:
 @wal_group.command("verify")
 @click.argument("directory", type=_DIRECTORY)
 def verify_command(directory: Path) -> None:
-    """Check DIRECTORY as a node does at startup. The exit code is 1 if a node would reject the data.
+    """Check DIRECTORY as a node does at startup, and read all payloads of its queues.
 
-    To check a folder that a repair or a recovery has moved aside, give the path of that folder.
+    The exit code is 1 if a node would reject the data, or if a payload is damaged or missing. The node may be
+    running. To check a folder that a repair or a recovery has moved aside, give the path of that folder.
     """
-    with reading_under(directory):
+    with reading_under(directory), showing("Reading the payloads") as progress:
         found = found_in(directory)
-        verifications = [verify(each) for each in found.groups]
+        verifications = [verify_with_payloads(each, progress) for each in found.groups]
     for verification in verifications:
         echo(str(verification))
     _note_skipped(found)

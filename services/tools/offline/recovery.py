@@ -11,16 +11,23 @@ step 3. Until then, the node refuses to start, so that it does not create an emp
 
 The group gets a new identity, called its *life*, so that it rejects nodes that still have the old data.
 Counters such as fencing tokens jump forward, because the lost nodes may have issued values that this disk lacks.
+
+The new directory shares the payload files of the old one. A message with a damaged payload stays in the state.
 """
 
 import secrets
 import shutil
+from contextlib import closing
 from dataclasses import dataclass, replace
 from glob import escape
 from pathlib import Path
 
 from mufakat_server.raft.core.types import Configuration, NodeId, SnapshotMeta
 from mufakat_server.raft.group_identity import restored_life
+from mufakat_server.raft.payloads.keeper import StatePayloads
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.checking import Progress, no_progress
+from mufakat_server.raft.storage.files import REAL_FILES
 from mufakat_server.raft.storage.side_directories import (
     RECOVERED_SUFFIX,
     RECOVERING_SUFFIX,
@@ -33,6 +40,7 @@ from mufakat_server.raft.storage.side_directories import (
 )
 
 from .disks import Disk
+from .payloads import in_files, payloads_of, share_files
 from .restore import CounterJump, write_initial_log
 
 
@@ -44,6 +52,7 @@ class Recovery:
     #: The snapshot that starts the new log. Its configuration has one voter and the new group identity.
     meta: SnapshotMeta
     chunks: tuple[bytes, ...]
+    payloads: StatePayloads
 
     @property
     def life(self) -> str:
@@ -63,10 +72,10 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
     addresses = tuple(pair for pair in disk.meta.configuration.addresses if pair[0] == node)
     members = Configuration((node,), addresses=addresses, life=life)
     meta = replace(disk.meta, index=jump.index(disk.meta.index), configuration=members)
-    return Recovery(disk, meta, tuple(disk.machine.snapshot()))
+    return Recovery(disk, meta, tuple(disk.machine.snapshot()), payloads_of(disk.machine))
 
 
-def carry_out(recovery: Recovery) -> Path:
+def carry_out(recovery: Recovery, progress: Progress = no_progress) -> Path:
     """Replaces the group's directory, and returns the old directory's new path. The caller must hold its file lock.
 
     Raises:
@@ -78,7 +87,10 @@ def carry_out(recovery: Recovery) -> Path:
     stamp = new_stamp(directory, RECOVERING_SUFFIX, RECOVERED_SUFFIX)
     temporary = directory.with_name(directory.name + RECOVERING_SUFFIX + stamp)
     try:
-        write_initial_log(temporary, recovery.meta, recovery.chunks, term=recovery.disk.hard_state.term)
+        manifest = recovery.payloads.manifest
+        if manifest:
+            _write_payloads(recovery, temporary, progress)
+        write_initial_log(temporary, recovery.meta, recovery.chunks, manifest, term=recovery.disk.hard_state.term)
         copy_ownership(directory, temporary)
         aside = put_aside(directory, RECOVERED_SUFFIX, stamp=stamp)
     except BaseException:
@@ -87,6 +99,17 @@ def carry_out(recovery: Recovery) -> Path:
         raise
     publish(temporary, directory)
     return aside
+
+
+def _write_payloads(recovery: Recovery, directory: Path, progress: Progress) -> None:
+    REAL_FILES.make_directory(directory)
+    share_files(recovery.disk.directory, directory, progress)
+    with closing(open_storage(directory)[0]) as storage:
+        storage.payloads.use(recovery.meta.index, recovery.payloads.manifest)
+        for payloads in in_files(recovery.payloads.in_memory.values()):
+            # A file may have a damaged copy of a payload from the log. Without the check, `add` would rely on it.
+            storage.payloads.check([(key, ref) for key, ref, _ in payloads])
+            storage.payloads.add(payloads)
 
 
 def finish_recovery(directory: Path) -> bool:

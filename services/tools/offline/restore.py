@@ -20,6 +20,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -29,13 +30,16 @@ from mufakat_server.raft.core.types import Configuration, HardState, Index, Snap
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_storage
-from mufakat_server.raft.storage.backup import Backup, backup_chunks, verify_backup
+from mufakat_server.raft.storage.backup import Backup, backup_chunks, backup_payloads, verify_backup
+from mufakat_server.raft.storage.checking import Progress, no_progress
 from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
+from mufakat_server.raft.storage.payload_refs import Manifest, bytes_of, listed_in_all
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, copy_ownership, publish, real
 from mufakat_server.services.operations.catalogue import SERVICES
 
 from .disks import loaded_machine
+from .payloads import in_files, payloads_of
 
 #: The epoch of the counters (2020-01-01), in microseconds since 1970.
 NUMBERS_SINCE_US = 1_577_836_800_000_000
@@ -64,6 +68,8 @@ class RestorableGroup:
     life: str
     #: The index at which the new log starts.
     index: Index
+    #: The payloads that `chunks` refers to. Their bytes stay in the backup file until they are written.
+    manifest: Manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,10 +112,11 @@ class CounterJump:
         return max(number + self.skipped, self.floor)
 
 
-def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> RestorableGroup:
-    """Verifies a backup file, loads it into a state machine and advances its counters.
+def load_backup(source: Path | Backup, *, life: str = "", has_begun: bool = False) -> RestorableGroup:
+    """Loads a backup into a state machine and advances its counters.
 
     Args:
+        source: a verified backup, or the path of a file, which is then verified first.
         life: the group identity, if another node was already restored. If empty, a new identity is created.
         has_begun: accepts a `life` older than a day. Pass True if other restored nodes have run, but never this one.
 
@@ -119,7 +126,8 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
         RestoreRefused: the clock is wrong, or `life` is too old or belongs to another backup.
         OSError: the file cannot be read.
     """
-    backup = verify_backup(path)
+    backup = source if isinstance(source, Backup) else verify_backup(source)
+    path = backup.path
     life = life or restored_life(backup.checksum)
     if not is_restored_from(life, backup.checksum):
         raise RestoreRefused(
@@ -140,7 +148,7 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
     machine = loaded_machine(name, backup_chunks(path), str(path), begins=begins)
     machine.leave_version0()
     machine.inner.skip_numbers(jump.skipped, jump.floor)
-    return RestorableGroup(backup, tuple(machine.snapshot()), life, index)
+    return RestorableGroup(backup, tuple(machine.snapshot()), life, index, payloads_of(machine).manifest)
 
 
 def _utc(us: int) -> str:
@@ -157,6 +165,7 @@ def write_group(
     *directories: Path,
     voters: Sequence[str],
     before_publishing: Callable[[], None] = lambda: None,
+    progress: Progress = no_progress,
 ) -> SnapshotMeta:
     """Writes the data directories of the group's nodes, and returns the metadata of their initial snapshot.
 
@@ -168,6 +177,7 @@ def write_group(
 
     Raises:
         FileExistsError: a directory is not empty.
+        CorruptSnapshot: the backup lacks a payload, or has changed since it was verified.
         DiskFull, OSError: a write failed.
     """
     directories = tuple(map(real, directories))
@@ -180,7 +190,10 @@ def write_group(
     try:
         for temporary in temporaries:
             shutil.rmtree(temporary, ignore_errors=True)
-            write_initial_log(temporary, meta, group.chunks)
+        if group.manifest:
+            _write_payloads(group, temporaries, progress)
+        for temporary in temporaries:
+            write_initial_log(temporary, meta, group.chunks, group.manifest)
             copy_ownership(temporary.parent, temporary)
         before_publishing()
     except BaseException:
@@ -194,15 +207,34 @@ def write_group(
     return meta
 
 
-def write_initial_log(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], *, term: Term = 0) -> None:
-    """Durably creates a data directory with this snapshot. Stores `term`, or the snapshot's term if that is higher.
+def _write_payloads(group: RestorableGroup, directories: Sequence[Path], progress: Progress) -> None:
+    """Reads the payloads of the backup once. Each directory gets its own files, so that no damage affects all."""
+    done, total = 0, bytes_of(listed_in_all(group.backup.manifest))
+    with ExitStack() as stack:
+        storages = [stack.enter_context(closing(open_storage(each)[0])) for each in directories]
+        for payloads in in_files(backup_payloads(group.backup.path)):
+            for storage in storages:
+                storage.payloads.add(payloads)
+            done += sum([len(each.data) for each in payloads])
+            progress(done, total)
+        for storage in storages:
+            if lacking := storage.payloads.lacking(listed_in_all(group.manifest)):
+                raise CorruptSnapshot(str(group.backup.path), 0, f"the payload of message {lacking[0][0]} is missing")
+
+
+def write_initial_log(
+    directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], manifest: Manifest = (), *, term: Term = 0
+) -> None:
+    """Durably starts the log of a directory with this snapshot. Write the payloads of `manifest` first.
+
+    Stores `term`, or the snapshot's term if that is higher.
 
     Raises:
         DiskFull, OSError: a write failed.
     """
     storage, _ = open_storage(directory)
     try:
-        storage.save_snapshot(meta, chunks)
+        storage.save_snapshot(meta, chunks, manifest)
         storage.write([Persist(HardState(max(term, meta.term)), (), meta)])
     finally:
         storage.close()

@@ -19,6 +19,7 @@ from mufakat_server.raft.storage.errors import NoDirectorySync
 from mufakat_server.raft.storage.files import RealFiles, sync_descriptor
 
 from ..errors import ClusterError, UsageError, reason
+from .byte_progress import showing
 
 #: File types that a backup must not replace, and their names in error messages.
 _KINDS: tuple[tuple[Callable[[int], bool], str], ...] = (
@@ -54,7 +55,8 @@ def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
         output.writelines(pieces)
         output.flush()
         try:
-            backup = verify_backup(Path(output.name))
+            with showing("Verifying the backup") as progress:
+                backup = verify_backup(Path(output.name), progress)
         except StorageError as error:
             raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
     return replace(backup, path=file)
@@ -102,7 +104,7 @@ def describe_backup(backup: Backup) -> str:
     life = f", with the group identity {backup.meta.configuration.life}" if backup.meta.configuration.life else ""
     of_cluster = f" of the cluster {head.cluster}" if head.cluster else ""
     return (
-        f"{backup.path}: group {head.group} at index {backup.meta.index}, {backup.end.size} bytes, taken {taken} "
+        f"{backup.path}: group {head.group} at index {backup.meta.index}, {backup.size} bytes, taken {taken} "
         f"at {head.node}{of_cluster} by version {head.version}{life}"
     )
 

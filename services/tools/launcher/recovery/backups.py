@@ -6,13 +6,15 @@ which may differ from the committed state. The directory is not modified, and no
 
 import http.client
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from mufakat_cli.output import in_bytes
 from mufakat_server.common.settings.parsers import join_address
+from mufakat_server.raft.storage import CorruptPayloads
 from mufakat_server.raft.storage.backup import Backup, BackupEncoder, BackupHead
 from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.raft.storage.reading import reading
@@ -27,12 +29,13 @@ from ..inspection.cluster_view import ClusterMember, ClusterView
 from ..inspection.waiting import find_during_election
 from ..printing import ProgressLine
 from .backup_files import check_target, write_backup
+from .byte_progress import showing
 from .data_folders import checked_id, one_group_folder, reading_under
 
 if TYPE_CHECKING:
     from mufakat_server.services.tools.offline.disks import Disk
 
-#: Socket timeout while a backup is downloaded.
+#: A download fails if the node sends nothing for this long. The whole download has no time limit.
 READ_TIMEOUT_SECONDS = 60.0
 PIECE_BYTES = 1 << 20
 #: Maximum number of bytes that are read from an error response.
@@ -64,19 +67,8 @@ def take_backup(context: LauncherContext, group: str, file: Path, *, address: st
 def download_backup(source: tuple[str, int], access: Access, file: Path, **query: str) -> Backup:
     """Calls `/admin/backup` at one node, and writes the verified response to `file`."""
     path = f"/admin/backup?{urlencode(query)}"
-    progress = ProgressLine()
-    try:
-        return write_backup(file, _counted(_download(source, path, access), progress))
-    finally:
-        progress.clear()
-
-
-def _counted(pieces: Iterable[bytes], progress: ProgressLine) -> Iterator[bytes]:
-    count = 0
-    for piece in pieces:
-        count += len(piece)
-        progress.update(f"{in_bytes(count)} received")
-        yield piece
+    with closing(_download(source, path, access)) as pieces:
+        return write_backup(file, pieces)
 
 
 def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access]:
@@ -95,7 +87,7 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
     return calls.address(ready[0].node), calls.access
 
 
-def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[bytes]:
+def _download(address: tuple[str, int], path: str, access: Access) -> Generator[bytes, None, None]:
     named = join_address(*address)
     connection = access.connection(*address, READ_TIMEOUT_SECONDS)
     try:
@@ -103,8 +95,7 @@ def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[b
         response = connection.getresponse()
         if response.status != 200:
             raise ClusterError(f"{named} returned {response.status}: {_detail(response.read(ANSWER_BYTES_MAX))}")
-        while piece := response.read(PIECE_BYTES):
-            yield piece
+        yield from _body(response, named)
     except http.client.HTTPException as error:
         raise ClusterError(f"The download was interrupted: {error!r}. Nothing was written; try again.") from error
     except (OSError, ValueError) as error:
@@ -112,6 +103,24 @@ def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[b
         raise ClusterError(f"No backup was written: {named} cannot be reached: {reason(error)}.") from error
     finally:
         connection.close()
+
+
+def _body(response: http.client.HTTPResponse, named: str) -> Generator[bytes, None, None]:
+    progress, count = ProgressLine(), 0
+    try:
+        while piece := response.read(PIECE_BYTES):
+            count += len(piece)
+            progress.update(f"{in_bytes(count)} received")
+            yield piece
+    except (http.client.HTTPException, OSError) as error:
+        # After the status line, a node can report an error only by closing the connection.
+        what = "stopped sending" if isinstance(error, TimeoutError) else "closed the connection"
+        raise ClusterError(
+            f"The download was interrupted, because {named} {what}. Nothing was written. The node's log shows the "
+            "cause, and `mufakat doctor` reports a payload that no node can read. Otherwise try again."
+        ) from error
+    finally:
+        progress.clear()
 
 
 def _detail(text: bytes) -> str:
@@ -137,11 +146,13 @@ def back_up_disk(root: Path, group: str, file: Path, *, node: str = "") -> Backu
     node = checked_id(node)
     with reading_under(root):
         name, folder = one_group_folder(root, group)
+        # Keep the lock until the payloads are read, because a starting node could delete their files.
         with reading(folder) as contents:
             disk = load_disk(contents, name)
-    if disk.is_empty:
-        raise ClusterError(f"{folder} contains no log entries of the group {name}.")
-    return write_backup(file, _pieces(disk, recorded_node(folder) or node or OFFLINE_NODE))
+            if disk.is_empty:
+                raise ClusterError(f"{folder} contains no log entries of the group {name}.")
+            with closing(_pieces(disk, recorded_node(folder) or node or OFFLINE_NODE)) as pieces:
+                return write_backup(file, pieces)
 
 
 def _check_apart(file: Path, root: Path) -> None:
@@ -149,13 +160,24 @@ def _check_apart(file: Path, root: Path) -> None:
         raise UsageError(f"{file} is inside {root}, which must not be changed. Choose a FILE outside it.")
 
 
-def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
+def _pieces(disk: "Disk", node: str) -> Generator[bytes, None, None]:
+    from mufakat_server.services.tools.offline.payloads import backup_records, payloads_of
+
     # A restore skips the fencing tokens and message ids that may have been issued since the time of the backup.
     # So record the time of this disk's last write, not the current time: other nodes may have kept running.
     cluster = load_cluster_id(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
-    encoder = BackupEncoder(head, disk.meta)
+    payloads = payloads_of(disk.machine)
+    encoder = BackupEncoder(head, disk.meta, payloads.manifest)
     yield encoder.begin()
-    for chunk in disk.machine.snapshot():
-        yield encoder.chunk(chunk)
+    yield from encoder.pages()
+    yield from map(encoder.chunk, disk.machine.snapshot())
+    try:
+        with showing("Copying the payloads") as progress:
+            yield from map(encoder.payloads, backup_records(disk.directory, payloads, progress))
+    except CorruptPayloads as error:
+        raise ClusterError(
+            f"No backup was written: in {disk.directory}, {error.problem}. Use the disk of another node, or start "
+            "this node and run `mufakat repair NODE`. `mufakat wal verify` reports all damaged payloads."
+        ) from error
     yield encoder.end()

@@ -14,21 +14,29 @@ from pathlib import Path
 from mufakat_server.raft.core.types import Configuration
 from mufakat_server.raft.group_identity import described_life
 from mufakat_server.raft.storage import StorageError
+from mufakat_server.raft.storage.checking import describe_damage
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.reading import LOCK_NAME, read_directory, shared
 from mufakat_server.raft.storage.side_directories import RECOVERING_SUFFIX
 from mufakat_server.services.server.process_file import PROCESS_NAME
 from mufakat_server.services.tools.offline.disks import Disk, load_disk, recorded_node
+from mufakat_server.services.tools.offline.payloads import damage_in, payloads_of
 from mufakat_server.services.tools.offline.recovery import carry_out, finish_recovery, is_alone, plan_recovery
 
 from ..errors import ClusterError, UsageError, reason
 from ..printing import echo
+from .byte_progress import showing
 from .data_folders import checked_id, group_folders, reading_under
 
 WARNING = (
     "Writes that only the other disks contain will be lost, even if they were acknowledged. The last entries on this "
     "disk will be applied, even if they were never acknowledged. {node} will be the only member, with a new group "
     "identity, so the other disks will be rejected. If a majority of the nodes can still be started, do that instead."
+)
+DAMAGE_ADVICE = (
+    "The recovery keeps these messages, but they cannot be delivered, and no node can join while they exist. Use "
+    "another disk if one is intact. Otherwise start {node} after the recovery, and give the messages up: "
+    "`mufakat repair {node}` shows how."
 )
 
 
@@ -121,7 +129,7 @@ def _disk_owner(folder: Path, configuration: Configuration, given: str) -> str:
 
 
 def _print_summary(found: GroupDisk) -> bool:
-    """Prints a summary of the disk. Returns False if there is nothing to recover."""
+    """Prints a summary of the disk and its damaged payloads. Returns False if there is nothing to recover."""
     disk, meta = found.disk, found.disk.meta
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(disk.written_us / 1_000_000))
     learners = f", learners {', '.join(meta.configuration.learners)}" if meta.configuration.learners else ""
@@ -133,13 +141,20 @@ def _print_summary(found: GroupDisk) -> bool:
     if is_alone(disk, found.node):
         echo(f"{disk.group}: {found.node} is already its only member. No recovery is needed.")
         return False
+    with showing(f"Checking the payloads of {disk.group}") as progress:
+        damage = damage_in(disk.directory, payloads_of(disk.machine), progress)
+    if damage:
+        for line in describe_damage(damage):
+            echo(f"{disk.group}: {line}.")
+        echo(DAMAGE_ADVICE.format(node=found.node))
     return True
 
 
 def _apply(found: list[GroupDisk]) -> None:
     for recovery in [plan_recovery(each.disk, each.node) for each in found]:
         try:
-            aside = carry_out(recovery)
+            with showing(f"Copying the payloads of {recovery.disk.group}") as progress:
+                aside = carry_out(recovery, progress)
         except (StorageError, OSError) as error:
             where = recovery.disk.directory
             raise ClusterError(

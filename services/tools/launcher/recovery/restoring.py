@@ -9,12 +9,11 @@ import shutil
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from mufakat_cli.output import in_bytes
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.settings.parsers import parse_cluster
 from mufakat_server.raft.group_identity import made_us
 from mufakat_server.raft.storage import StorageError
-from mufakat_server.raft.storage.backup import verify_backup
+from mufakat_server.raft.storage.backup import Backup, verify_backup
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.reading import LOCK_NAME
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, publish, real
@@ -30,10 +29,11 @@ from mufakat_server.services.tools.offline.restore import (
 
 from ..errors import ClusterError, Conflict, UsageError, reason
 from ..home import Home
-from ..printing import ProgressLine, echo
+from ..printing import echo
 from ..restore_journal import Restoring, read_journal, remove_journal, remove_temporary_folders, write_journal
 from ..topology import TOPOLOGIES, Topology
 from .backup_files import describe_backup
+from .byte_progress import showing
 from .data_folders import reading_under
 
 
@@ -48,12 +48,16 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
         _check_down(home)
         topology = _topology(home, topology_name)
         topology_name = topology.name
-        name, pending = _pending_restore(home, file, topology_name)
+        pending = read_journal(home.root)
+        backup = _verify(file)
+        name = backup.head.group
+        if pending and not pending.is_of(group=name, topology=topology_name, checksum=backup.checksum):
+            raise Conflict(f"Another restore has to be finished first. {pending}")
         members = topology.members(name)
         folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
         filled = {id: folder for id, folder in folders.items() if not is_empty(folder)}
         published = {id for id, folder in filled.items() if pending and life_of(folder) == pending.life}
-        group = _load_again(file, pending, [folders[id] for id in published])
+        group = _load_again(backup, pending, [folders[id] for id in published])
         of_others = [folder for folder in _group_folders(home, topology, name) if folder not in folders.values()]
         others = [folder for folder in of_others if not is_empty(folder)]
         _check_empty([*others, *(folder for id, folder in filled.items() if id not in published)])
@@ -137,23 +141,11 @@ def _check_down(home: Home) -> None:
         raise Conflict("A cluster is up. Stop it first: `mufakat down`.")
 
 
-def _pending_restore(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
-    """Returns the backup's group, and the interrupted restore of the same backup (or None)."""
-    pending = read_journal(home.root)
-    with _using(file):
-        backup = verify_backup(file)
-    if pending and not pending.is_of(
-        group=backup.head.group, topology=topology, checksum=backup.checksum
-    ):
-        raise Conflict(f"Another restore has to be finished first. {pending}")
-    return backup.head.group, pending
-
-
-def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
+def _load_again(backup: Backup, pending: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
     """Loads the backup. A resumed restore keeps the group identity from the journal."""
     if pending is None:
-        return _load(file)
-    with reading_under(file):
+        return _load(backup)
+    with reading_under(backup.path):
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
         # Do not resume an old restore. It derives the next fencing token and message id from the time when it began.
@@ -162,7 +154,7 @@ def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]
             f"A restore of the group {pending.group} was interrupted more than a day ago, so it cannot be resumed. "
             "Run `mufakat restore --abandon`, then restore again."
         )
-    return _load(file, pending.life, has_begun=has_begun)
+    return _load(backup, pending.life, has_begun=has_begun)
 
 
 def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") -> None:
@@ -177,7 +169,7 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") ->
         voters = sorted(parse_cluster(cluster))
     except ValueError as error:
         raise UsageError(f"--cluster: {error}.") from error
-    group = _load(file, life)
+    group = _load(_verify(file), life)
     folder = data_dir / group.backup.head.group
     _check_empty([] if is_empty(folder) else [folder])
     _write(group, [folder], voters)
@@ -187,9 +179,14 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") ->
         echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
 
 
-def _load(file: Path, life: str = "", *, has_begun: bool = False) -> RestorableGroup:
-    with _using(file):
-        return load_backup(file, life=life, has_begun=has_begun)
+def _verify(file: Path) -> Backup:
+    with _using(file), showing("Verifying the backup") as progress:
+        return verify_backup(file, progress)
+
+
+def _load(backup: Backup, life: str = "", *, has_begun: bool = False) -> RestorableGroup:
+    with _using(backup.path):
+        return load_backup(backup, life=life, has_begun=has_begun)
 
 
 @contextlib.contextmanager
@@ -211,17 +208,15 @@ def _write(
     voters: Sequence[str],
     before_publishing: Callable[[], None] = lambda: None,
 ) -> None:
-    progress = ProgressLine()
-    progress.update(f"Writing {in_bytes(group.backup.end.size)} into {len(folders)} folders")
     try:
-        write_group(group, *folders, voters=voters, before_publishing=before_publishing)
+        with showing("Writing the data") as progress:
+            progress(0, group.backup.size)
+            write_group(group, *folders, voters=voters, before_publishing=before_publishing, progress=progress)
     except (StorageError, OSError) as error:
         raise ClusterError(
             f"The restore into {', '.join(map(str, folders))} failed: {reason(error)}. Repeat the command to "
             "resume it."
         ) from error
-    finally:
-        progress.clear()
 
 
 def _check_empty(filled: Sequence[Path]) -> None:
