@@ -21,7 +21,7 @@ from .maintenance import BackupQuery, backup
 
 #: Maximum size of one part of a backup. Encoded as base64, a part still fits into one ordinary WebSocket frame.
 PART_BYTES_MAX = 128 * 1024
-#: If the client asks for no further part (grants no credit) for this long, the backup is aborted to free memory.
+#: If the client grants no credit or reads nothing for this long, the backup is aborted to free memory and files.
 STALL_SECONDS_MAX = 30.0
 
 operations = Operations()
@@ -82,6 +82,8 @@ async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]
     The parts form the same file as `GET /admin/backup`. The file is complete only if the final response to this
     request has the status 200.
     """
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None
     async with aclosing(cast(AsyncGenerator[File | bytes], backup(call, BackupQuery(body.group)))) as pieces:
         async for piece in pieces:
             for event in _events(piece):
@@ -91,7 +93,12 @@ async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]
                 except TimeoutError:
                     detail = "The backup was aborted, because the client sent no credit. Send `$credit` as you read."
                     raise refused("too_slow", detail) from None
-                yield [event]
+                # The stream waits for its socket before it resumes this generator. That wait has no time limit.
+                stalled = loop.call_later(STALL_SECONDS_MAX, task.cancel)
+                try:
+                    yield [event]
+                finally:
+                    stalled.cancel()
 
 
 def _events(piece: File | bytes) -> list[Event]:

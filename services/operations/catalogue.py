@@ -37,6 +37,7 @@ from .backups import operations as backup_operations
 from .connections import operations as connection_operations
 from .item_history import operations as item_history_operations
 from .log.operations import operations as log_operations
+from .payload_check import operations as payload_check_operations
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,7 @@ OPERATIONS = Table(
         *partitions.operations,
         *maintenance.operations,
         *backup_operations,
+        *payload_check_operations,
         *limits.operations,
         *connection_operations,
         *(each for service in SERVICES.values() for each in service.operations),

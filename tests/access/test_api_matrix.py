@@ -38,6 +38,8 @@ REQUESTS = {
     "admin.backup_parts": ("admin", {"group": "lock"}),
     "admin.hash": ("admin", {"group": "lock"}),
     "admin.repair": ("admin", {}),
+    "admin.check_payloads": ("admin", {}),
+    "admin.payload_check": ("admin", {}),
     "admin.limits": ("admin", {}),
     "admin.set_limits": ("admin", {"group": "queue", "limits": {"queues_max": None}}),
     "cache.eviction": ("reader", {}),

@@ -1,5 +1,6 @@
 """Tests real nodes with corrupted or lost disks. For full disks, see `tests/raft/node/test_disk_faults.py`."""
 
+import json
 import shutil
 from typing import Any
 
@@ -11,8 +12,21 @@ from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from mufakat_server.services.tools.launcher.recovery.repair import repair_node
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.load import Clients
-from tests.cluster.tools import GROUPS, NODES, Cluster, ask, call, mufakat, reasons, replicas_agree, wait_until
+from tests.cluster.tools import (
+    GROUPS,
+    NODES,
+    Cluster,
+    ask,
+    call,
+    mufakat,
+    reasons,
+    replicas_agree,
+    running_cluster,
+    wait_until,
+)
 from tests.services.disks import damage_log
+from tests.services.payload_disks import damage_payload, payload, sent, stored_in
+from tests.services.tools.test_payloads import restore
 
 pytestmark = pytest.mark.cluster
 
@@ -77,6 +91,28 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     assert victim in call(port, "/status")[1]["groups"]["cache"]["voters"]
     assert clients.missing(port) == []
     assert replicas_agree(combined.ports(), "cache")
+
+
+@pytest.mark.nightly
+def test_damaged_payloads_are_repaired_in_place_and_a_backup_restores_them(tmp_path):
+    with running_cluster(tmp_path / "home", {"MUFAKAT_SNAPSHOT_BYTES": "100000"}) as cluster:
+        home, port, folder = cluster.surroundings.home, cluster.port("node2"), cluster.data_dir("node2") / "queue"
+        wait_until(lambda: call(port, "/status")[1]["groups"]["queue"]["version"] >= 14)
+        messages = [{"payload": json.loads(payload(each, 10_000))} for each in range(1, 21)]
+        assert ask(port, "/queue/enq_batch", {"queue": "q", "messages": messages})[0] == 200
+        wait_until(lambda: "20 payloads" in mufakat(home, "wal", "verify", str(folder)).output)
+        damage_payload(folder, 7)
+
+        before = mufakat(home, "wal", "verify", str(folder))
+        repaired = mufakat(home, "repair", "node2")
+        after = mufakat(home, "wal", "verify", str(folder))
+        taken = mufakat(home, "backup", "--group", "queue", str(tmp_path / "a.backup"))
+
+    assert [each.exit_code for each in (before, repaired, after, taken)] == [1, 0, 0, 0]
+    assert "node2 has restored 1 damaged payload from the other nodes" in repaired.output
+    assert not list(folder.parent.glob("queue.*"))
+    restored = restore(tmp_path / "a.backup", tmp_path / "new")
+    assert stored_in(restored) == sent(range(1, 21), 10_000)
 
 
 @pytest.mark.nightly

@@ -4,7 +4,14 @@
 
 Only data that the node itself rejects as damaged is moved, and nothing is deleted. A majority of the group must be
 healthy without this node, because such a majority has every acknowledged write.
+
+Damaged payloads need none of these steps. The running node replaces them (`payload_repair.py`).
 """
+
+from functools import partial
+
+from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
+from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
@@ -22,6 +29,7 @@ from ..inspection.waiting import (
 from ..printing import echo
 from ..probe import SLOW_PROBE_TIMEOUT_SECONDS
 from ..topology import Node
+from .payload_repair import repair_payloads
 
 
 def repair_node(context: LauncherContext, node_id: str) -> None:
@@ -40,25 +48,37 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
         wait_live(backend, [node], timeout_seconds=context.timeout_seconds)
         calls = Calls(backend, SLOW_PROBE_TIMEOUT_SECONDS)
         report = calls.fetch_status(node)
-        if not isinstance(report, str) and report.needed_releases:
+        if isinstance(report, str):
+            raise ClusterError(f"Nothing was changed: {node_id} {report}. Repeat the command.")
+        if report.needed_releases:
             raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
-        problems = {} if isinstance(report, str) else report.refused
-        if not problems:
-            raise ClusterError(f"Nothing is damaged on {node_id}: all of its data is usable.")
-        for group, problem in problems.items():
-            echo(f"{node_id}, group {group}: {problem}")
-        helpers = {group: _healthy_voter(backend, node, group) for group in problems}
-        for group, helper in helpers.items():
-            _readd(calls, backend, node, group, helper)
-        for group, aside in calls.ask(node, "/admin/repair", {})["put_aside"].items():
-            echo(f"The damaged files of {group} are kept in {aside}.")
-        backend.stop(node)
-        backend.start(node)
-    seconds, _ = wait_ready(
-        backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
-    )
-    seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
-    echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
+        problems = report.refused
+        if problems:
+            _replace_groups(calls, backend, node, problems)
+    if problems:
+        seconds, _ = wait_ready(
+            backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
+        )
+        seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
+        echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
+    queue = report.groups.get(QUEUE_GROUP)
+    has_payloads = queue is not None and queue.known >= PAYLOAD_FILES_SINCE
+    restored = repair_payloads(partial(calls.ask, node), node_id) if has_payloads else 0
+    if not problems and not restored:
+        raise ClusterError(f"Nothing is damaged on {node_id}: all of its data is usable.")
+
+
+def _replace_groups(calls: Calls, backend: Backend, node: Node, problems: dict[str, str]) -> None:
+    """Restarts the node without its data of the damaged groups."""
+    for group, problem in problems.items():
+        echo(f"{node.id}, group {group}: {problem}")
+    helpers = {group: _healthy_voter(backend, node, group) for group in problems}
+    for group, helper in helpers.items():
+        _readd(calls, backend, node, group, helper)
+    for group, aside in calls.ask(node, "/admin/repair", {})["put_aside"].items():
+        echo(f"The damaged files of {group} are kept in {aside}.")
+    backend.stop(node)
+    backend.start(node)
 
 
 def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember:

@@ -1,0 +1,139 @@
+"""Checks all payloads of this node's queues, and restores the damaged ones from other nodes (`mufakat repair`).
+
+A check of gigabytes takes longer than a request may. So it runs in the background, and clients poll its progress.
+"""
+
+import asyncio
+from itertools import islice
+from typing import Any
+
+from msgspec import Struct
+
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.raft.storage import payloads
+from mufakat_server.raft.storage.payload_refs import in_groups
+from mufakat_server.services.base.api.answers import Answer
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.queue import GROUP
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.messages import DEAD
+
+#: Maximum number of messages in `lost`. One request can cancel as many.
+LOST_SHOWN_MAX = 1_000
+#: A check that is requested while the node loads its data waits for the end of that, and looks this often.
+LOADING_POLL_SECONDS = 0.1
+
+operations = Operations()
+
+
+class NoFields(Struct, forbid_unknown_fields=True):
+    """This operation has no parameters."""
+
+
+class LostMessage(Struct):
+    """A message whose payload no node has supplied. `queue` is null if the message was popped already."""
+
+    msg_id: str
+    queue: str | None
+    dead: bool
+
+
+class PayloadCheck(Struct):
+    running: bool = True
+    total_bytes: int = 0
+    checked_bytes: int = 0
+    restored: int = 0
+    damaged: int = 0
+    lost: list[LostMessage] = []
+    unreachable: list[str] = []
+    problem: str | None = None
+
+
+class LastPayloadCheck(Answer, kw_only=True):
+    """`check` is null if this process has begun no check. While it is `running`, `checked_bytes` grows to
+    `total_bytes`, and `restored` counts the payloads that were copied from other nodes. Afterwards, `damaged` counts
+    the payloads that are still damaged, and `lost` lists up to 1,000 of them that no other node has supplied. The
+    members in `unreachable` could not be asked. `problem` says why a check ended early, or is null."""
+
+    node: str
+    check: PayloadCheck | None
+
+
+@operations.answers(
+    "admin.check_payloads", post("/admin/check_payloads"), refuses=("not_ready", "storage_failed"), right="admin"
+)
+async def check_payloads(call: Call, body: NoFields) -> LastPayloadCheck:
+    """Start to check this node's payload files, and to restore damaged payloads.
+
+    The copies come from the other nodes. If a check is running already, no second one starts.
+    """
+    context = call.context
+    if GROUP not in context.settings.groups:
+        raise bad_request(f"This node does not host the group `{GROUP}`, so it has no payload files.")
+    if GROUP not in context.nodes and GROUP not in context.damaged:
+        raise refused("not_ready", "This node has not started yet; retry shortly.")
+    node: Replica[Any] = context.nodes[GROUP]
+    last = context.parts.get(PayloadCheck)
+    if last is None or not last.running:
+        check = context.parts[PayloadCheck] = PayloadCheck()
+        context.background.start("check payloads", _run(node, check))
+    return _last_check(context)
+
+
+@operations.answers("admin.payload_check", get("/admin/payload_check"), right="admin")
+async def payload_check(call: Call, body: NoFields) -> LastPayloadCheck:
+    """Get the progress or the result of this node's last check of its payload files."""
+    return _last_check(call.context)
+
+
+def _last_check(context: NodeContext) -> LastPayloadCheck:
+    return LastPayloadCheck(node=context.node_id, check=context.parts.get(PayloadCheck))
+
+
+async def _run(node: Replica[QueueMachine], check: PayloadCheck) -> None:
+    reader, before = node.payloads, node.payloads.restored
+
+    def count_restored() -> None:
+        # The node also restores payloads by itself, as soon as the check has found them.
+        check.restored = reader.restored - before
+
+    problem: str | None = "the check was interrupted"
+    node.pulse.listeners.append(count_restored)
+    try:
+        # Until the log is replayed, the state has messages whose payloads were freed.
+        while node.is_loading:  # noqa: ASYNC110 - the end of the replay has no event
+            await asyncio.sleep(LOADING_POLL_SECONDS)
+        check.total_bytes = reader.files.used_bytes
+        async for fraction in reader.check_all():
+            check.checked_bytes = round(fraction * check.total_bytes)
+        await reader.restore()
+        await _describe_rest(node, check)
+        problem = None
+    except Exception:
+        if node.closed is None:
+            raise
+        problem = "the node is stopping, or its disk has failed"
+    finally:
+        node.pulse.listeners.remove(count_restored)
+        count_restored()
+        check.running, check.problem = False, problem
+
+
+async def _describe_rest(node: Replica[QueueMachine], check: PayloadCheck) -> None:
+    """Asks the peers once more, because a payload also stays damaged if this node had no space to write it."""
+    check.unreachable = sorted({*node.core.configuration.members} - {node.id, *node.connected_peers()})
+    check.damaged = node.payloads.damaged
+    owner, damaged = node.machine.payloads, node.payloads.files.damaged.copy()
+    needed = (each for each in damaged.items() if owner is not None and owner.get(each[0]) is not None)
+    for group in in_groups([*islice(needed, LOST_SHOWN_MAX)], payloads.FILE_BYTES):
+        found = await node.payloads.read(group)
+        messages = node.machine.inner.store.messages
+        for key, _ in group:
+            if key not in found:
+                message = messages.get(key)
+                queue, is_dead = (None, False) if message is None else (message.queue, message.state == DEAD)
+                check.lost.append(LostMessage(str(key), queue, is_dead))
