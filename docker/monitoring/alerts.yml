@@ -80,6 +80,16 @@ groups:
           runbook: docs/monitoring.md#mufakatgroupdamaged
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatGroupDamaged"
 
+      - alert: MufakatPayloadsDamaged
+        expr: mufakat_payloads_damaged > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged payloads in the group {{ $labels.group }}"
+          description: The node has not restored them from other nodes. Their messages may be undeliverable.
+          runbook: docs/monitoring.md#mufakatpayloadsdamaged
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatPayloadsDamaged"
+
       - alert: MufakatReleaseTooOld
         expr: mufakat_group_too_new == 1
         labels: {severity: critical}

@@ -95,6 +95,10 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
             status = node.status()
             for family, value in columns:
                 yield family, (group,), value(status)
+            if node.machine.payloads is not None:
+                yield metrics.mufakat_payloads_damaged, (group,), node.payloads.damaged
+                yield metrics.mufakat_payloads_restored_total, (group,), node.payloads.restored
+                yield metrics.mufakat_payload_files_bytes, (group,), node.payloads.files.file_bytes
             if status.read_lease_ms is not None:
                 yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0
             for peer, entries in status.replication_lags:

@@ -114,6 +114,7 @@ class GroupStatus(GroupHealth, kw_only=True):
     lag: int
     peer_lags: dict[str, int]
     disk_full: bool
+    damaged_payloads: int
     read_lease_ms: int | None
     ready: bool
 
@@ -143,7 +144,8 @@ class Status(Answer, kw_only=True):
     that this node supports. `version` is the one in use; all members support it. `election_timeout_ms` is the current
     minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host).
     `partition` is as in the response of `/admin/partition`, or null. `partitions_allowed` tells whether the node
-    accepts that request."""
+    accepts that request. A group's `damaged_payloads` counts the [payloads](storage.md#payload-files) that this node
+    knows to be damaged or missing."""
 
     id: str
     node: str
@@ -240,6 +242,9 @@ def warnings(context: NodeContext) -> list[str]:
         found.append(context.redis_problem)
     if context.token_file_problem:
         found.append(f"the token file is unusable, so its last tokens stay valid: {context.token_file_problem}")
+    for group, node in _nodes(context):
+        if count := node.payloads.damaged:
+            found.append(f"{group} has damaged payloads ({count}); run `mufakat repair {context.node_id}`")
     if not context.tokens.are_required:
         found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")
     if is_alone(context):
@@ -295,6 +300,7 @@ def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> Grou
     core = further.pop("core")
     core["vote"] = core["vote"] or None
     further["life"] = further["life"] or None
+    further["damaged_payloads"] = context.nodes[group].payloads.damaged
     further["peer_lags"] = dict(found.replication_lags)
     further["uptime_s"] = further.pop("uptime_ms") / 1000
     health = msgspec.structs.asdict(_group_health(context, found))

@@ -11,7 +11,8 @@ from aiohttp import web
 from mufakat_server.services import app
 from mufakat_server.services.protocols.http import listeners
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
-from tests.monitoring.recording import alert, recorded
+from tests.monitoring.recording import alert, recorded, recording_of
+from tests.services.queue.test_payloads_on_disk import backlog_of
 from tests.simulation.test_overload import pause_often
 from tests.tls import Authority, environ_of
 
@@ -181,6 +182,18 @@ def test_log_is_damaged():
         node.disk.files.open(folder / segment).write(100, b"damage")
         node.start()
         alerts.after(3, alert("GroupDamaged", instance="n2", group="lock"))
+
+
+def test_payload_is_damaged_on_one_node_and_then_on_all():
+    with backlog_of(100) as backlog, recording_of(backlog.world) as alerts:
+        backlog.damage("n2", 1)
+        backlog.ask("/admin/check_payloads", {}, at="n2")
+        alerts.after(3)
+
+        for name in backlog.world.nodes:
+            backlog.damage(name, 2)
+        backlog.ask("/admin/check_payloads", {}, at="n2")
+        alerts.after(4, *(alert("PayloadsDamaged", instance=name, group="queue") for name in backlog.world.nodes))
 
 
 def test_node_is_downgraded_below_the_version_of_its_log():

@@ -117,6 +117,7 @@ def findings_of(
             _nodes_down(status, members, responses, groups),
             _disconnected_from_leader({node: each for node, each in responses.items() if node not in cut}),
             _not_ready(members, responses, cut, stopped),
+            _damaged_payloads(responses),
             _overloads(responses),
             _redis_ports(responses),
             _disks(responses),
@@ -241,6 +242,14 @@ def _not_ready(
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")
         yield Finding(f"{node} is not ready for {', '.join(named)}: {why}.", advice.format(node=node))
+
+
+def _damaged_payloads(responses: Reports) -> Iterator[Finding]:
+    for node, response in responses.items():
+        if count := sum(group.damaged_payloads for group in response.groups.values()):
+            what = f"The disk of {node} has lost the payload of {count} message{'' if count == 1 else 's'}."
+            advice = f"Start all nodes. `mufakat repair {node}` then restores what they have, and lists the rest."
+            yield Finding(what, advice)
 
 
 def _overloaded(responses: Reports) -> dict[str, dict[str, Any]]:

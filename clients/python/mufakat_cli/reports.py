@@ -31,6 +31,8 @@ class GroupReport(Struct, frozen=True):
     snapshot_index: int = 0
     #: Size of the Raft log on disk.
     log_bytes: int = 0
+    #: Number of payloads that the node knows to be damaged or missing on its disk.
+    damaged_payloads: int = 0
     ready: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()

@@ -46,7 +46,7 @@ def make_node(
     )  # fmt: skip
     machine = ReplicatedMachine(SERVICES["lock"].machine)
     machine.version = 3
-    return SimpleNamespace(group=group, status=lambda: found, machine=machine)
+    return SimpleNamespace(group=group, status=lambda: found, machine=machine, payloads=SimpleNamespace(damaged=0))
 
 
 def make_app(*nodes, **overrides) -> web.Application:

@@ -7,6 +7,7 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 
+from mufakat_cli.findings import findings_of
 from mufakat_server.raft.storage import DiskFull
 from mufakat_server.services.operations import maintenance
 from mufakat_server.services.protocols.http.stream.outbox import Outbox
@@ -60,6 +61,26 @@ def test_a_repair_does_not_call_a_payload_lost_while_a_node_is_down_or_the_disk_
             backlog.world.until_all_serve()
             with pytest.raises(ClusterError, match="although other nodes have copies"):
                 repair(backlog, "n1")
+
+
+def test_status_doctor_and_metrics_report_a_payload_that_stays_damaged():
+    with backlog_of(100) as backlog:
+        backlog.damage("n1", 9)
+        for name in backlog.world.nodes:
+            backlog.damage(name, 5)
+        with pytest.raises(ClusterError, match="1 damaged payload that no node has"):
+            repair(backlog, "n1")
+
+        statuses = {name: backlog.ask("/status", at=name) for name in backlog.world.nodes}
+        page = backlog.ask("/metrics").decode()
+        size = backlog.replica("n1").payloads.files.file_bytes
+
+    finding = findings_of(statuses, {}, [], [], ["queue"])[0]
+    assert finding.what == "The disk of n1 has lost the payload of 1 message."
+    assert "`mufakat repair n1`" in finding.advice
+    assert "queue has damaged payloads (1); run `mufakat repair n1`" in statuses["n1"]["warnings"]
+    for name, value in (("payloads_damaged", 1), ("payloads_restored_total", 1), ("payload_files_bytes", size)):
+        assert f'mufakat_{name}{{group="queue"}} {value}.0' in page
 
 
 def test_a_repair_reports_a_restart_of_the_node():
