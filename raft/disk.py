@@ -25,8 +25,8 @@ from mufakat_server.common.threads import SYSTEM_THREADS, Queue, Threads
 
 from .core.ready import Persist
 from .core.types import Index, SnapshotMeta
+from .payload_refs import Manifest
 from .storage import DiskFull, Storage
-from .storage.payload_refs import Manifest
 
 Result = TypeVar("Result")
 

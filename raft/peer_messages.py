@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from .core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from .core.types import Index, NodeId, Term
-from .storage.payload_refs import Listed
+from .payload_refs import Listed
 
 #: Maximum commands and bytes in one `Forward`. A single larger command is sent alone. The limit is low because, on
 #: a slow link, a large message delays all of its commands and the messages of other groups.

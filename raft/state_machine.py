@@ -15,7 +15,7 @@ from msgspec import Struct
 from typing_extensions import TypeVar
 
 from .core.types import Index
-from .storage.payload_refs import Payload, PayloadRef
+from .payload_refs import Payload, PayloadRef
 
 #: A Raft group's *log version* defines which commands its log may contain (`raft.versions`). A new group starts
 #: with this version. A node that reports no version is assumed to have this one.

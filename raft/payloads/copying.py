@@ -5,8 +5,8 @@ from functools import partial
 from typing import NamedTuple
 
 from ..core.types import NodeId, SnapshotMeta
+from ..payload_refs import Listed, Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
 from ..storage import DiskFull, payloads
-from ..storage.payload_refs import Listed, Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
 from ..storage.payloads import Payloads
 from .keeper import PayloadNode, StartTask
 from .reading import PayloadReader

@@ -15,11 +15,11 @@ from ..config import NodeConfig
 from ..core.types import Index
 from ..disk import DiskQueue
 from ..node_view import NodeView
-from ..snapshots.yielding import in_slices
+from ..payload_refs import Payload, in_groups
 from ..state_machine import PayloadOwner, StateMachine
 from ..storage import DiskFull, payloads
-from ..storage.payload_refs import Payload, in_groups
 from ..storage.payloads import Payloads
+from ..yielding import in_slices
 
 #: A snapshot is due if the state has lost a quarter of the manifest's payload bytes, but at least this many.
 UNUSED_BYTES_MIN = 4 << 20

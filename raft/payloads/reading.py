@@ -13,11 +13,11 @@ from mufakat_server.common.telemetry.logs import get_logger
 from ..core.types import NodeId
 from ..disk import DiskClosed
 from ..errors import Stopping
+from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
 from ..peer_messages import FETCH_BYTES_MAX, Transport
-from ..snapshots.yielding import in_slices
 from ..storage import DiskFull, payloads
-from ..storage.payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
 from ..storage.payloads import Payloads
+from ..yielding import in_slices
 from .keeper import PayloadNode, StartTask
 
 #: Pause between two attempts to restore the damaged payloads.

@@ -29,17 +29,17 @@ from ..core import catching_up, snapshotting
 from ..core.messages import InstallSnapshot
 from ..core.types import Index, SnapshotMeta
 from ..disk import DiskClosed
+from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
 from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..pulse import Pulse
 from ..requests.proposals import Proposals
 from ..storage import Storage, StorageError
-from ..storage.payload_refs import Manifest
+from ..yielding import PAUSE_SECONDS, in_slices
 from .freeing import OldState
 from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
-from .yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16

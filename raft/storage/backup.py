@@ -19,10 +19,10 @@ from pathlib import Path
 from zlib import crc32
 
 from ..core.types import SnapshotMeta
+from ..payload_refs import Manifest, Payload, bytes_of, listed_in_all
 from .checking import Progress, no_progress
 from .errors import CorruptSnapshot
 from .files import REAL_FILES, File
-from .payload_refs import Manifest, Payload, bytes_of, listed_in_all
 from .record import (
     BACKUP_MAGIC,
     FILE_HEADER_BYTES,

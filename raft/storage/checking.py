@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from ..payload_refs import Listed, bytes_of, in_groups
 from . import payloads
 from .errors import CorruptStorage
 from .files import Files
-from .payload_refs import Listed, bytes_of, in_groups
 from .payloads import Payloads
 
 Result = TypeVar("Result")

@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..core.types import Entry, SnapshotMeta
+from ..payload_refs import PAIR_BYTES, Manifest, bytes_of, listed_in_all
 from .checking import PayloadDamage, describe_damage, read_beside_node
 from .errors import CorruptPayloads, CorruptSnapshot, CorruptStorage, UnknownFormat
 from .files import REAL_FILES, Files
 from .payload_file import number_of, open_payload_file
-from .payload_refs import PAIR_BYTES, Manifest, bytes_of, listed_in_all
 from .reading import Recovered, read_directory
 from .record import (
     FILE_HEADER_BYTES,

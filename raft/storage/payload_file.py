@@ -15,10 +15,10 @@ from itertools import accumulate, compress
 from pathlib import Path
 from zlib import crc32
 
+from ..payload_refs import LENGTH_SHIFT, PAIR_BYTES, Listed, Payload, listed_in, page_of, ref_of
 from .atomic_file import write_atomically
 from .errors import CorruptPayloads
 from .files import File, Files, ReadableFile
-from .payload_refs import LENGTH_SHIFT, PAIR_BYTES, Listed, Payload, listed_in, page_of, ref_of
 from .record import (
     FILE_HEADER_BYTES,
     PAYLOADS_MAGIC,

@@ -11,10 +11,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from ..core.types import Index
+from ..payload_refs import LENGTH_SHIFT, Listed, Manifest, Payload, listed_in_all
 from .errors import CorruptPayloads, UnknownFormat
 from .files import Files
 from .payload_file import PayloadFile, number_of, open_payload_file, write_payload_file
-from .payload_refs import LENGTH_SHIFT, Listed, Manifest, Payload, listed_in_all
 
 #: The payloads of a new file have at most this many bytes, unless it has only one payload.
 FILE_BYTES = 16 << 20

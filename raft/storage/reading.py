@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..core.types import Entry, HardState, Index, SnapshotMeta, Term
+from ..payload_refs import Manifest
 from .errors import CorruptLog, CorruptSnapshot
 from .files import REAL_FILES, Files, Lock
-from .payload_refs import Manifest
 from .recovery import LogContents, read_log
 from .snapshots import Snapshots
 

@@ -5,6 +5,7 @@ records and an END record. In a backup, PAYLOADS records follow the chunks. `rec
 `snapshots.py` manages the snapshot files of a directory.
 """
 
+import struct
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -13,9 +14,9 @@ from typing import NamedTuple
 from zlib import crc32
 
 from ..core.types import SnapshotMeta
+from ..payload_refs import LENGTH_SHIFT, PAIR_BYTES, Manifest, Payload, listed_in, page_of, ref_of
 from .errors import CorruptSnapshot
 from .files import File, Files, ReadableFile
-from .payload_refs import PAIR_BYTES, Manifest, Payload, pack_payloads, unpack_payloads
 from .record import (
     FILE_HEADER_BYTES,
     RECORD_BYTES_MIN,
@@ -41,6 +42,8 @@ from .record import (
 BLOCK_BYTES = 256 * 1024
 #: Sync each time this many bytes were written. One large sync at the end would delay the syncs of the Raft log.
 SYNC_BYTES = 8 * 1024 * 1024
+
+_SIZE = struct.Struct("<I")
 
 
 class Page(NamedTuple):
@@ -105,7 +108,7 @@ class SnapshotEncoder:
 
     def payloads(self, payloads: Sequence[Payload]) -> bytes:
         """Encodes the next payloads of the manifest. Only a backup contains them, after its chunks."""
-        return self._record(RecordType.PAYLOADS, pack_payloads(payloads))
+        return self._record(RecordType.PAYLOADS, _pack_payloads(payloads))
 
     def chunk(self, data: bytes) -> bytes:
         record = self._record(RecordType.CHUNK, encode_chunk(self._chunks, data))
@@ -173,7 +176,7 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[Part]:
             elif record.type == RecordType.PAGE and not number and not len(record.body) % PAIR_BYTES:
                 yield Page(record.body)
             elif record.type == RecordType.PAYLOADS:
-                yield unpack_payloads(record.body)
+                yield _unpack_payloads(record.body)
             else:
                 found, data = decode_chunk(_expect(record, RecordType.CHUNK))
                 if found != number:
@@ -227,6 +230,27 @@ def intact_bytes(file: File, path: Path) -> int:
             for record in _read_records(file, path, seed):
                 position = record.end
     return position
+
+
+def _pack_payloads(payloads: Sequence[Payload]) -> bytes:
+    """Returns the body of a PAYLOADS record."""
+    page = page_of([(key, ref) for key, ref, _ in payloads])
+    return b"".join([_SIZE.pack(len(page)), page, *(each.data for each in payloads)])
+
+
+def _unpack_payloads(body: bytes) -> list[Payload]:
+    """Decodes the body of a PAYLOADS record. Raises MalformedBody if a payload does not match its reference."""
+    start = _SIZE.size + int.from_bytes(body[: _SIZE.size], "little")
+    if start > len(body) or (start - _SIZE.size) % PAIR_BYTES:
+        raise MalformedBody("the list of payloads is invalid")
+    payloads = []
+    for key, ref in listed_in(body[_SIZE.size : start]):
+        data = body[start : start + (ref >> LENGTH_SHIFT)]
+        if ref_of(data) != ref:
+            raise MalformedBody(f"payload {key} has a wrong checksum")
+        payloads.append(Payload(key, ref, data))
+        start += len(data)
+    return payloads
 
 
 def _expect(record: Record, type: RecordType) -> bytes:

@@ -17,10 +17,10 @@ from pathlib import Path
 from zlib import crc32
 
 from ..core.types import Index, SnapshotMeta, Term
+from ..payload_refs import Manifest
 from .atomic_file import publish_file, write_atomically
 from .errors import CorruptSnapshot, DiskFull, RejectedChunk
 from .files import DISK_FULL_ERRNOS, File, Files
-from .payload_refs import Manifest
 from .segment import TEMPORARY_SUFFIX
 from .snapshot_file import (
     SnapshotInfo,

@@ -36,6 +36,7 @@ from ..core.types import NodeId
 from ..group_identity import is_life
 from ..membership import CHANGE_SECONDS_MAX
 from ..node import RaftNode
+from ..payload_refs import Listed
 from ..peer_messages import (
     Beacon,
     Forward,
@@ -47,7 +48,6 @@ from ..peer_messages import (
     TransferReply,
 )
 from ..reporting.observers import UNOBSERVED, Observers
-from ..storage.payload_refs import Listed
 from .codec import (
     FRAME_HEAD_BYTES,
     decode,

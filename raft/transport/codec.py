@@ -35,6 +35,7 @@ from ..core.messages import (
 from ..core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
 from ..joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
 from ..message_limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
+from ..payload_refs import LENGTH_SHIFT, Listed
 from ..peer_messages import (
     FETCH_BYTES_MAX,
     Beacon,
@@ -48,7 +49,6 @@ from ..peer_messages import (
     TransferReply,
 )
 from ..state_machine import FIRST_VERSION
-from ..storage.payload_refs import LENGTH_SHIFT, Listed
 
 
 class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):

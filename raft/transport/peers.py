@@ -23,6 +23,7 @@ from ..core.types import Configuration, NodeId
 from ..driver import TIMEOUTS_TOPIC
 from ..joining import OTHER_CLUSTER, JoinReply, JoinRequest
 from ..node import CONFIGURATION_TOPIC, RaftNode
+from ..payload_refs import Listed
 from ..peer_messages import (
     Beacon,
     MemberChange,
@@ -33,7 +34,6 @@ from ..peer_messages import (
     TransferReply,
 )
 from ..reporting.observers import UNOBSERVED, Observers
-from ..storage.payload_refs import Listed
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls

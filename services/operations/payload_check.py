@@ -10,8 +10,8 @@ from typing import Any
 from msgspec import Struct
 
 from mufakat_server.common.api_error import bad_request
+from mufakat_server.raft.payload_refs import in_groups
 from mufakat_server.raft.storage import payloads
-from mufakat_server.raft.storage.payload_refs import in_groups
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused

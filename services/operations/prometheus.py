@@ -19,7 +19,7 @@ from mufakat_server.common.telemetry.metrics import RPC_OPERATIONS, Metrics, Sam
 from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.reporting.observers import Observers
 from mufakat_server.raft.requests.startup_read import CURRENT_TOPIC
-from mufakat_server.raft.snapshots.yielding import in_slices
+from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Operations, Text, get

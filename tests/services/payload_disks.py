@@ -7,8 +7,8 @@ from random import Random
 from mufakat_server.raft.core.membership import encode_configuration
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Entry, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.raft.storage import Storage, open_storage
-from mufakat_server.raft.storage.payload_refs import PayloadRef
 from mufakat_server.raft.storage.payloads import Payloads
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.base.replicated.envelope import encode_command

@@ -23,8 +23,8 @@ from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC
 from mufakat_server.raft.requests.deadlines import step_timeout
-from mufakat_server.raft.snapshots.yielding import in_batches
 from mufakat_server.raft.state_machine import VERSION_0
+from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.cancellations import Cancellations

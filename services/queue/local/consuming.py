@@ -21,7 +21,7 @@ from typing import TypedDict
 from msgspec.structs import replace
 
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations

@@ -12,7 +12,7 @@ from itertools import chain, islice
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.shielding import shield
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.storage.payload_refs import Listed, PayloadRef, bytes_of
+from mufakat_server.raft.payload_refs import Listed, PayloadRef, bytes_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.replica import Replica
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.limits import text_bytes
 
 from .limits import (

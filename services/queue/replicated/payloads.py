@@ -8,7 +8,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from mufakat_server.raft.storage.payload_refs import Listed, Payload, PayloadRef, page_of, ref_of
+from mufakat_server.raft.payload_refs import Listed, Payload, PayloadRef, page_of, ref_of
 
 from .message_table import MessageTable
 from .store import QueueStore

@@ -7,7 +7,7 @@ be on disk, where `apply` cannot read it. So it stays in this table for as long 
 from collections.abc import Mapping
 
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.key_archive import CLEANED_MAX, CLEANUP_DELAY_MS, KEEP_MS
 
 from .limits import MESSAGE_OVERHEAD_BYTES

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from heapq import heapify
 from typing import NamedTuple
 
-from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.raft.payload_refs import PayloadRef
 
 from .limits import BYTES_DEFAULT, DELIVERY_BYTES_MAX
 from .messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message

@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.raft.payload_refs import PayloadRef
 
 #: The name of a message's state in the API.
 StateName = Literal["ready", "in_flight", "delayed", "dead"]

@@ -9,7 +9,7 @@ from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from mufakat_server.raft.storage.payload_refs import PayloadRef
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.services.base.replicated.command import CommandResult
 
 #: The setting that a full queue has reached.

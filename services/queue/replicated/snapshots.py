@@ -34,7 +34,7 @@ from typing import Any
 import msgspec
 
 from mufakat_server.common.wire import pack_large
-from mufakat_server.raft.storage.payload_refs import PayloadRef, ref_of
+from mufakat_server.raft.payload_refs import PayloadRef, ref_of
 from mufakat_server.services.base.replicated.chunks import PackedRecord, Record
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 

@@ -9,6 +9,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from mufakat_server.raft.payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all
 from mufakat_server.raft.payloads.keeper import StatePayloads
 from mufakat_server.raft.storage import CorruptPayloads, payloads
 from mufakat_server.raft.storage.atomic_file import write_atomically
@@ -16,7 +17,6 @@ from mufakat_server.raft.storage.backup import BACKUP_RECORD_BYTES
 from mufakat_server.raft.storage.checking import PayloadDamage, Progress, find_damage
 from mufakat_server.raft.storage.files import REAL_FILES, File
 from mufakat_server.raft.storage.payload_file import BLOCK_BYTES, number_of
-from mufakat_server.raft.storage.payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all
 from mufakat_server.raft.storage.payloads import Payloads
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 

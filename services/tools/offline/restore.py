@@ -28,12 +28,12 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, HardState, Index, SnapshotMeta, Term
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
+from mufakat_server.raft.payload_refs import Manifest, bytes_of, listed_in_all
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_storage
 from mufakat_server.raft.storage.backup import Backup, backup_chunks, backup_payloads, verify_backup
 from mufakat_server.raft.storage.checking import Progress, no_progress
 from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
-from mufakat_server.raft.storage.payload_refs import Manifest, bytes_of, listed_in_all
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, copy_ownership, publish, real
 from mufakat_server.services.operations.catalogue import SERVICES

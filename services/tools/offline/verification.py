@@ -3,11 +3,11 @@
 from dataclasses import replace
 from pathlib import Path
 
+from mufakat_server.raft.payload_refs import bytes_of, listed_in_all
 from mufakat_server.raft.storage import CorruptStorage, Recovered, UnknownFormat
 from mufakat_server.raft.storage.checking import PayloadDamage, Progress, find_damage, read_beside_node
 from mufakat_server.raft.storage.dump import Verification, verify
 from mufakat_server.raft.storage.files import REAL_FILES
-from mufakat_server.raft.storage.payload_refs import bytes_of, listed_in_all
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.queue import GROUP
 

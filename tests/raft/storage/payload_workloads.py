@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from zlib import crc32
 
 from mufakat_server.raft.core.types import SnapshotMeta
+from mufakat_server.raft.payload_refs import Manifest, Payload, listed_in_all, page_of, ref_of
 from mufakat_server.raft.storage import DiskFull
-from mufakat_server.raft.storage.payload_refs import Manifest, Payload, listed_in_all, page_of, ref_of
 from mufakat_server.raft.storage.snapshots import snapshot_name
 from tests.raft.storage.builders import meta, opened, write_of
 from tests.raft.storage.memory import MEMORY_DIRECTORY, MemoryFiles

@@ -11,6 +11,7 @@ import pytest
 
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import EntryKind, HardState
+from mufakat_server.raft.payload_refs import Payload, listed_in_all, page_of, ref_of
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.backup import (
     BackupEncoder,
@@ -19,7 +20,6 @@ from mufakat_server.raft.storage.backup import (
     backup_payloads,
     verify_backup,
 )
-from mufakat_server.raft.storage.payload_refs import Payload, listed_in_all, page_of, ref_of
 from tests.raft.storage.builders import (
     SEGMENT_BYTES,
     entry,

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from mufakat_server.raft.storage.payload_refs import listed_in_all
+from mufakat_server.raft.payload_refs import listed_in_all
 from tests.raft.storage.payload_workloads import (
     EVERY_WORK,
     Node,

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from mufakat_server.raft.storage.payload_refs import Payload
+from mufakat_server.raft.payload_refs import Payload
 from mufakat_server.raft.storage.payloads import Payloads
 from tests.raft.storage.memory import MEMORY_DIRECTORY, MemoryFile, MemoryFiles
 from tests.raft.storage.payload_workloads import LIMITS, manifest_of, payload

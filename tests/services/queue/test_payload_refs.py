@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from mufakat_server.common.wire import pack, unpack
+from mufakat_server.raft.payload_refs import PayloadRef, bytes_of, listed_in_all, ref_of
 from mufakat_server.raft.payloads.keeper import StatePayloads
-from mufakat_server.raft.storage.payload_refs import PayloadRef, bytes_of, listed_in_all, ref_of
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits

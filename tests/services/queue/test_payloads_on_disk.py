@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock, patch
 import aiohttp
 import pytest
 
+from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.raft.payloads import keeper
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage import payloads
 from mufakat_server.raft.storage.backup import backup_payloads, verify_backup
-from mufakat_server.raft.storage.payload_refs import PayloadRef
 from mufakat_server.services.queue.local.loading import PayloadLoader
 from mufakat_server.services.simulation.world import mufakat_world
 

@@ -9,10 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
+from mufakat_server.raft.payload_refs import page_of
 from mufakat_server.raft.storage import CorruptSnapshot, payloads
 from mufakat_server.raft.storage.backup import BackupEncoder, backup_chunks, backup_payloads, verify_backup
 from mufakat_server.raft.storage.files import RealFile
-from mufakat_server.raft.storage.payload_refs import page_of
 from mufakat_server.services.queue.replicated.commands import Cancel
 from mufakat_server.services.tools.launcher.access import PUBLIC
 from mufakat_server.services.tools.launcher.errors import ClusterError

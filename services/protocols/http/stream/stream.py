@@ -32,7 +32,7 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
 from mufakat_server.raft.errors import NoLeader, NoQuorum
 from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuota
-from mufakat_server.raft.snapshots.yielding import in_batches
+from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.api.call import CREDIT_MAX, Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text

@@ -1,6 +1,6 @@
 """Disconnects the Redis clients whose access token was revoked."""
 
-from mufakat_server.raft.snapshots.yielding import in_batches
+from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.node.context import NodeContext
 
 from ..session import Sessions

@@ -9,13 +9,10 @@ from itertools import chain
 from typing import NamedTuple
 from zlib import crc32
 
-from .record import MalformedBody
-
 #: The low bits of a reference are the CRC-32 of the payload. The bits above them are its length.
 LENGTH_SHIFT = 32
 _PAIR = struct.Struct("<QQ")
 PAIR_BYTES = _PAIR.size
-_SIZE = struct.Struct("<I")
 
 #: The key and the reference of a payload.
 Listed = tuple[int, int]
@@ -35,27 +32,6 @@ class Payload(NamedTuple):
     key: int
     ref: int
     data: bytes
-
-
-def pack_payloads(payloads: Sequence[Payload]) -> bytes:
-    """Returns the body of a PAYLOADS record."""
-    page = page_of([(key, ref) for key, ref, _ in payloads])
-    return b"".join([_SIZE.pack(len(page)), page, *(each.data for each in payloads)])
-
-
-def unpack_payloads(body: bytes) -> list[Payload]:
-    """Decodes the body of a PAYLOADS record. Raises MalformedBody if a payload does not match its reference."""
-    start = _SIZE.size + int.from_bytes(body[: _SIZE.size], "little")
-    if start > len(body) or (start - _SIZE.size) % PAIR_BYTES:
-        raise MalformedBody("the list of payloads is invalid")
-    payloads = []
-    for key, ref in listed_in(body[_SIZE.size : start]):
-        data = body[start : start + (ref >> LENGTH_SHIFT)]
-        if ref_of(data) != ref:
-            raise MalformedBody(f"payload {key} has a wrong checksum")
-        payloads.append(Payload(key, ref, data))
-        start += len(data)
-    return payloads
 
 
 def ref_of(data: bytes) -> int:
