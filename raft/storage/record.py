@@ -23,7 +23,7 @@
     CHUNK         u64 chunk number (from 0), snapshot data
     END           u64 number of chunks, u64 total size of their data, u32 CRC-32 of that data
     BACKUP        the origin of a backup (backup.py)
-    PAGE          pairs of u64 key and u64 reference (payload_refs.py)
+    PAGE          pairs of u64 key and u64 reference (raft/payload_refs.py)
     PAYLOADS      u32 size of a page, the page, and the bytes of its payloads. Only backups have this record.
 
 Integers are little-endian and unsigned. Every file has a 16-byte header before its records:
