@@ -251,6 +251,27 @@ def test_writers_continue_while_a_follower_copies_more_than_the_leader_would_wai
     assert backlog.drain(at=name) == [*map(text, range(1700))]
 
 
+def test_a_follower_frees_no_payload_that_it_has_fetched_for_a_snapshot(backlog):
+    world, name = backlog.world, backlog.follower()
+    world.isolate(name)
+    backlog.fill(400, at=world.leader("queue").name)
+    obtain, replica = PayloadReader.obtain, backlog.replica(name)
+
+    async def obtain_and_free(*arguments):
+        count = await obtain(*arguments)
+        with replica.snapshotter.keeper.hold():
+            pass  # The end of a hold makes the node look for unused files.
+        await asyncio.sleep(0.3)
+        return count
+
+    with patch.object(PayloadReader, "obtain", obtain_and_free):
+        world.mend()
+        world.until(lambda: replica.snapshotter.installed, 60, "the snapshot is installed")
+
+    assert (replica.payloads.files.damaged, replica.payloads.restored) == ({}, 0)
+    assert replica.payloads.files.used_bytes > 600_000
+
+
 def test_a_follower_installs_no_snapshot_while_a_payload_is_lost_and_recovers_once_it_is_cancelled(backlog):
     name = backlog.follower()
     backlog.world.nodes[name].kill()
