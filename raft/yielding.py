@@ -12,6 +12,8 @@ Item = TypeVar("Item")
 #: pause also helps on a busy host, where the kernel schedules a process sooner if it sleeps regularly.
 SLICE_SECONDS = 0.002
 PAUSE_SECONDS = 0.002
+#: The longest slice of `in_fair_slices`. It is far below an election timeout.
+FAIR_SLICE_SECONDS_MAX = 0.02
 
 
 async def in_slices(items: Iterable[Item]) -> AsyncIterator[Item]:
@@ -23,6 +25,19 @@ async def in_slices(items: Iterable[Item]) -> AsyncIterator[Item]:
         if loop.time() >= until:
             await asyncio.sleep(PAUSE_SECONDS)
             until = loop.time() + SLICE_SECONDS
+
+
+async def in_fair_slices(items: Iterable[Item]) -> AsyncIterator[Item]:
+    """Works like `in_slices`, but a slice lasts as long as the pause before it really took. A busy loop extends each
+    pause. Use this for work that must keep up with the clients, because their data stays in memory until it ends."""
+    loop = asyncio.get_running_loop()
+    until = loop.time() + SLICE_SECONDS
+    for item in items:
+        yield item
+        if (paused_at := loop.time()) >= until:
+            await asyncio.sleep(PAUSE_SECONDS)
+            now = loop.time()
+            until = now + min(now - paused_at, FAIR_SLICE_SECONDS_MAX)
 
 
 async def in_batches(items: Iterable[Item]) -> AsyncIterator[Item]:

@@ -19,7 +19,7 @@ from ..payload_refs import Payload, in_groups
 from ..state_machine import PayloadOwner, StateMachine
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
-from ..yielding import in_slices
+from ..yielding import in_fair_slices
 
 #: A snapshot is due if the state has lost a quarter of the manifest's payload bytes, but at least this many.
 UNUSED_BYTES_MIN = 4 << 20
@@ -53,7 +53,7 @@ class StatePayloads:
         self.in_memory: dict[int, Payload] = {}
 
     async def complete(self) -> None:
-        async for item in in_slices(self._items):
+        async for item in in_fair_slices(self._items):
             self._add(item)
 
     def complete_now(self) -> None:
@@ -99,7 +99,7 @@ class PayloadKeeper:
             return
         await self._node.disk.run_aside(partial(self._files.use, index, copied.manifest))
         self._has_garbage = True
-        async for key, ref, _ in in_slices(copied.in_memory.values()):
+        async for key, ref, _ in in_fair_slices(copied.in_memory.values()):
             owner = self._node.machine.payloads
             if owner is None or self._files.index != index:
                 return  # A snapshot from the leader has replaced this one.

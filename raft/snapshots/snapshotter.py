@@ -36,7 +36,7 @@ from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..pulse import Pulse
 from ..requests.proposals import Proposals
 from ..storage import Storage, StorageError
-from ..yielding import PAUSE_SECONDS, in_slices
+from ..yielding import PAUSE_SECONDS, in_fair_slices, in_slices
 from .freeing import OldState
 from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
@@ -358,7 +358,7 @@ async def _free_later(old: OldState) -> None:
 async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.Future[None]) -> bool:
     """Moves the chunks into the writer's queue, in time slices. Returns False if the writer stopped first."""
     whole: Iterator[bytes | _Ending] = chain(chunks, (_Ending.WHOLE,))
-    async for chunk in in_slices(whole):
+    async for chunk in in_fair_slices(whole):
         while encoded.full() and not writing.done():  # noqa: ASYNC110 - the other end is a thread
             await asyncio.sleep(PAUSE_SECONDS)
         if writing.done():
