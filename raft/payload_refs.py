@@ -7,7 +7,8 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
-from zlib import crc32
+
+from mufakat_server.common.checksums import checksum_of
 
 #: The low bits of a reference are the CRC-32 of the payload. The bits above them are its length.
 LENGTH_SHIFT = 32
@@ -35,7 +36,7 @@ class Payload(NamedTuple):
 
 
 def ref_of(data: bytes) -> int:
-    return len(data) << LENGTH_SHIFT | crc32(data)
+    return len(data) << LENGTH_SHIFT | checksum_of(data)
 
 
 def page_of(listed: Sequence[Listed]) -> bytes:

@@ -42,7 +42,7 @@ from .interval import interval_after
 from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
 
 #: Maximum number of chunks that are encoded but not written yet.
-ENCODED_MAX = 16
+ENCODED_MAX = 64
 #: Maximum number of entries that one turn drops from memory. Freeing a million at once would delay heartbeats.
 DROPPED_ENTRIES_MAX = 125_000
 #: After a failed snapshot, the next attempt waits for this many more entries.

@@ -33,7 +33,7 @@ from .record import (
 
 PAYLOADS_SUFFIX = ".payloads"
 #: Approximate size of each write.
-BLOCK_BYTES = 256 << 10
+BLOCK_BYTES = 2 << 20
 
 _NAME = re.compile(r"(\d{16})\.payloads")
 

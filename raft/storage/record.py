@@ -45,6 +45,8 @@ from enum import IntEnum
 from typing import NamedTuple, TypeVar
 from zlib import crc32
 
+from mufakat_server.common.checksums import checksum_of
+
 from ..core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from .errors import UnknownFormat
 
@@ -164,7 +166,7 @@ def decode_file_header(raw: bytes, magic: bytes, path: str) -> int | None:
 def encode_record(type: RecordType, body: bytes, *, offset: int, durable: int, seed: int) -> bytes:
     """Encodes a record for the given file offset. `encode_entries` is faster for entries."""
     record = _HEADER.pack(MARK, type, 0, RECORD_BYTES_MIN + len(body), durable) + body
-    return record + _CHECKSUM.pack(crc32(record, seed + offset & _32_BITS))
+    return record + _CHECKSUM.pack(checksum_of(record, seed + offset & _32_BITS))
 
 
 def encode_entries(

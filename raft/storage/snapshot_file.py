@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
+from mufakat_server.common.checksums import checksum_of
+
 from ..core.types import SnapshotMeta
 from ..payload_refs import LENGTH_SHIFT, PAIR_BYTES, Manifest, Payload, listed_in, page_of, ref_of
 from .errors import CorruptSnapshot
@@ -113,7 +115,7 @@ class SnapshotEncoder:
     def chunk(self, data: bytes) -> bytes:
         record = self._record(RecordType.CHUNK, encode_chunk(self._chunks, data))
         self._chunks, self._size = self._chunks + 1, self._size + len(data)
-        self._checksum = crc32(data, self._checksum)
+        self._checksum = checksum_of(data, self._checksum)
         return record
 
     def end(self) -> bytes:
