@@ -23,6 +23,9 @@ from ..yielding import in_fair_slices
 
 #: A snapshot is due if the state has lost a quarter of the manifest's payload bytes, but at least this many.
 UNUSED_BYTES_MIN = 4 << 20
+#: During a snapshot, the payloads may grow by the interval between snapshots divided by this number. If the snapshot
+#: writes more payloads than that interval, as after an upgrade, their length counts instead.
+OUTRUN_DIVISOR = 3
 #: A file number above all real ones.
 _ALL_FILES = 1 << 63
 
@@ -86,6 +89,21 @@ class PayloadKeeper:
         #: True if some file may have become unnecessary since `maybe_free` last started.
         self._has_garbage = True
         self._freeing: asyncio.Task[None] | None = None
+        #: The length of the large payloads when the state was last copied, and the part of it that was in memory.
+        self._copied_bytes = self._unwritten_bytes = 0
+
+    def on_copied(self) -> None:
+        """Records that a snapshot has begun."""
+        owner = self._node.machine.payloads
+        self._copied_bytes = 0 if owner is None else owner.large_bytes
+        self._unwritten_bytes = self._copied_bytes - self._files.used_bytes
+
+    def is_outrun(self, interval_bytes: int) -> bool:
+        """Returns True if so many payloads have arrived during the running snapshot that writers must slow down.
+        Otherwise each snapshot could take longer than the previous one, and memory would grow without a bound."""
+        owner = self._node.machine.payloads
+        allowed = max(interval_bytes, self._unwritten_bytes) // OUTRUN_DIVISOR
+        return owner is not None and owner.large_bytes - self._copied_bytes > allowed
 
     async def write(self, copied: StatePayloads) -> None:
         """Durably writes the payloads that are only in memory. Raises like `DiskQueue.save_snapshot`."""

@@ -172,6 +172,8 @@ class Proposals:
         self._replied_batch = 0
         #: The latest end of the pause, or None if there is no pause.
         self.paused_until_ms: int | None = None
+        #: If not 0, this node sends its commands only at this interval, so that its clients slow down.
+        self.pace_ms = self._fed_ms = 0
         #: True if a new term has begun during the pause. All forwarded batches are then at a former leader.
         self._is_leader_former = False
         self._last_number = 0
@@ -202,6 +204,9 @@ class Proposals:
         state = self._core.state
         if self.paused_until_ms is not None or (state.role is not Role.LEADER and state.leader == NO_NODE):
             return
+        if self.pace_ms and now_ms < self._fed_ms + self.pace_ms:
+            return
+        self._fed_ms = now_ms
         batch: list[Proposal] = []
         given_up: list[Proposal] = []
         for proposal in self.arrived:

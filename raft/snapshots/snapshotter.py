@@ -49,6 +49,8 @@ DROPPED_ENTRIES_MAX = 125_000
 RETRY_ENTRIES = 1_000
 #: A snapshot for the sake of the payloads is retried after this time instead, because the group may be idle.
 RETRY_MS = 10_000
+#: While new payloads arrive faster than a snapshot moves them to disk, the node sends its commands at this interval.
+PACE_MS = 250
 #: A restore waits this long for the readers of the old state, such as a listing. Then it keeps both states in memory.
 READERS_WAIT_SECONDS = 2.0
 #: The pause between two checks for such readers.
@@ -158,7 +160,11 @@ class Snapshotter:
     def _tend_payloads(self) -> None:
         """Runs at each pulse, because the payloads may need work while no entry is applied."""
         node = self._node
-        if self.taking or self.restoring is not None or node.is_loading or node.machine.payloads is None:
+        if self.restoring is not None or node.is_loading or node.machine.payloads is None:
+            return
+        if self.taking:
+            if self.keeper.is_outrun(self.interval.bytes):
+                node.proposals.pace_ms = min(PACE_MS, node.config.leader_wait_ms // 4)
             return
         self._receiving.maybe_end_copy()
         self.reader.maybe_restore()
@@ -174,6 +180,7 @@ class Snapshotter:
             return False
         self.taking = True
         self.reader.wants_snapshot = False
+        self.keeper.on_copied()
         self._work_before = node.applier.work
         self._start(self._take(*copied, StatePayloads(node.machine.payloads)), "take a snapshot")
         return True
@@ -192,6 +199,9 @@ class Snapshotter:
             return
         finally:
             self.taking = False
+            if node.proposals.pace_ms:
+                node.proposals.pace_ms = 0
+                node.wake()
         self.taken += 1
         logger.info("snapshot taken", group=node.group, index=meta.index)
         self.keeper.maybe_free()

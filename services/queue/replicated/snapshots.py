@@ -27,6 +27,7 @@ From `PAYLOAD_FILES_SINCE` on, a large payload is written as its reference, whic
 messages of only one segment of the message table.
 """
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any
@@ -41,7 +42,7 @@ from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 from ..moves.scope import MoveScope
 from .fifo import FrozenFifo
 from .limits import FORGET_EVERY_MS, LARGE_PAYLOAD_BYTES
-from .message_table import MessageTable
+from .message_table import Encoded, MessageTable
 from .messages import NO_DETAILS, Details, Message
 from .restoring import PAYLOAD, Restorer
 from .state import Queue, QueueCounters, QueueSettings
@@ -69,13 +70,16 @@ _NO_COUNTERS = msgspec.structs.astuple(QueueCounters())
 DETAILS_ALWAYS = Details.__struct_fields__.index("failure")
 _NO_DETAILS = msgspec.structs.astuple(NO_DETAILS)
 
+#: A queue, a priority, the ids of that lane, and whether these may include ids of removed messages.
+Order = tuple[str, int, FrozenFifo, bool]
+
 
 def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
     """Copies the state of `store` now, and returns an iterator over the records of that copy."""
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
     if store.has_more_idle:
         heads[0].append(True)
-    orders: list[tuple[str, int, FrozenFifo]] = []
+    orders: list[Order] = []
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
     running: list[tuple[str, list[int], list[int]]] = []
     scopes: list[list[Any]] = []
@@ -91,7 +95,8 @@ def records_of(store: QueueStore, version: int = 0) -> Iterator[Record]:
             running.append((queue.name, [*queue.running], [*queue.running.values()]))
         if queue.move_scope is not None:
             scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
-        orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
+        has_stale = sum([len(lane.fresh) + len(lane.returned) for lane in queue.lanes]) != queue.ready - queue.held_up
+        orders.extend((queue.name, lane.priority, lane.fresh.copy(), has_stale) for lane in queue.lanes)
     messages = store.messages.copy()
     has_refs = version >= PAYLOAD_FILES_SINCE
     rows = _records_with_refs("messages", messages) if has_refs else _message_records("messages", messages.items())
@@ -139,26 +144,28 @@ def _message_records(kind: str, messages: Iterable[tuple[int, Message]]) -> Iter
 
 def _records_with_refs(kind: str, table: MessageTable) -> Iterator[PackedRecord]:
     for messages, encoded in table.segments():
-        if encoded.records is not None:
-            yield from encoded.records
-            continue
-        records, count, is_on_disk = [], 0, True
-        for record in _message_records(kind, messages):
-            for row in record[1]:
-                if type(payload := row[PAYLOAD]) is not PayloadRef:
-                    is_on_disk = False
-                    if len(payload) >= LARGE_PAYLOAD_BYTES:
-                        row[PAYLOAD] = ref_of(payload)
-            count += len(record[1])
-            records.append(PackedRecord(pack_large(record)))
-            yield records[-1]
-        if is_on_disk and sum(map(len, records)) <= count * KEPT_ROW_BYTES_MAX:
-            encoded.records = records
+        yield from encoded.records or _segment_records(kind, messages, encoded)
 
 
-def _order_records(orders: list[tuple[str, int, FrozenFifo]], messages: MessageTable) -> Iterator[list[Any]]:
-    for name, priority, order in orders:
-        existing = messages.existing(order)
+def _segment_records(kind: str, messages: Iterable[tuple[int, Message]], encoded: Encoded) -> Iterator[PackedRecord]:
+    records, count, is_on_disk = [], 0, True
+    for record in _message_records(kind, messages):
+        for row in record[1]:
+            if type(payload := row[PAYLOAD]) is not PayloadRef:
+                is_on_disk = False
+                if len(payload) >= LARGE_PAYLOAD_BYTES:
+                    row[PAYLOAD] = ref_of(payload)
+        count += len(record[1])
+        records.append(PackedRecord(pack_large(record)))
+        yield records[-1]
+    if is_on_disk and sum(map(len, records)) <= count * KEPT_ROW_BYTES_MAX:
+        encoded.records = records
+
+
+def _order_records(orders: list[Order], messages: MessageTable) -> Iterator[list[Any]]:
+    for name, priority, order, has_stale in orders:
+        # Looking up each id would be most of the work of a snapshot whose rows were kept.
+        existing = messages.existing(order) if has_stale else iter(order)
         while ids := list(islice(existing, IDS_PER_RECORD)):
             yield ["order", name, priority, ids]
 
@@ -238,3 +245,12 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
     store.dedup_bytes = sum(queue.window_bytes for queue in store.queues.values())
     restorer.finish()
+    _keep_rows(store.messages.copy())
+
+
+def _keep_rows(table: MessageTable) -> None:
+    """Encodes the segments that are on disk now. Otherwise the first snapshot would do it while writers wait."""
+    for messages, encoded in table.segments():
+        first = next(messages)
+        if isinstance(first[1].payload, PayloadRef):
+            deque(_segment_records("messages", chain((first,), messages), encoded), maxlen=0)

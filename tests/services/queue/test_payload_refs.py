@@ -11,6 +11,7 @@ import pytest
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.payload_refs import PayloadRef, bytes_of, listed_in_all, ref_of
 from mufakat_server.raft.payloads.keeper import StatePayloads
+from mufakat_server.services.base.replicated.chunks import records_in
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
@@ -90,6 +91,10 @@ def test_results_snapshots_and_manifests_do_not_depend_on_where_the_payloads_are
         assert as_refs(on_disk(command, key, passed_ms=passed_ms)) == as_refs(expected)
         release(on_disk, lambda: random.random() < 0.7)
         assert [*on_disk.machine.snapshot()] == [*in_memory.machine.snapshot()]
+        store = in_memory.machine.inner.store
+        records = records_in(in_memory.machine.snapshot())
+        orders = [each[3] for each in records if type(each) is list and each[0] == "order"]
+        assert all(each in store.messages for ids in orders for each in ids)
         manifest = payloads_of(on_disk).manifest
         assert manifest == payloads_of(in_memory).manifest
         assert bytes_of(listed_in_all(manifest)) == on_disk.machine.payloads.large_bytes
@@ -110,12 +115,14 @@ def test_a_snapshot_of_an_earlier_log_version_contains_its_payloads():
     assert (twin(commands.Pop("q"), "key")["item"], twin(commands.Pop("q"))["item"]) == (payload(1), payload(2))
 
 
-def test_a_snapshot_encodes_only_the_segments_that_have_changed(monkeypatch):
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_snapshot_encodes_only_the_segments_that_have_changed(monkeypatch, is_restored):
     log = log_of(14)
     for _ in range(5):
         log(commands.EnqueueBatch((("q", payload(1), 0, 0, 0),) * 1000))
     release(log)
     list(log.machine.snapshot())
+    log = log.restored() if is_restored else log
     log(commands.Pop("q"))
     encoded, pack_large = [], snapshots.pack_large
     monkeypatch.setattr(snapshots, "pack_large", lambda record: encoded.extend(record[1]) or pack_large(record))

@@ -209,6 +209,33 @@ def test_retries_get_their_payloads_after_later_snapshots_until_the_key_expires(
     assert backlog.replica("n2").machine.payloads.get(1) is None
 
 
+def test_writers_slow_down_only_while_a_snapshot_cannot_keep_up():
+    with backlog_of(0, nodes=1) as backlog:
+        world, may_write, write = backlog.world, asyncio.Event(), keeper.PayloadKeeper.write
+
+        async def write_later(*arguments):
+            await may_write.wait()
+            await write(*arguments)
+
+        def seconds_of_sends():
+            began_us = world.loop.now_us
+            for _ in range(5):
+                assert backlog.ask("/queue/push", {"queue": "other", "payload": 1})["code"] == 200
+            return (world.loop.now_us - began_us) / 1e6
+
+        with patch.object(keeper.PayloadKeeper, "write", write_later):
+            backlog.fill(60)
+            assert backlog.replica("n1").snapshotter.taking
+            assert seconds_of_sends() < 0.5
+            backlog.fill(40)
+            assert 1 <= seconds_of_sends() < 2
+            world.nodes["n1"].process.call_soon(may_write.set)
+            world.sleep(1)
+
+        assert seconds_of_sends() < 0.5
+        assert backlog.drain() == [*map(text, range(100))]
+
+
 def test_a_lagging_follower_fetches_only_the_payloads_that_it_lacks(backlog):
     name = backlog.follower()
     before = set(backlog.files(name)[1])
