@@ -1,7 +1,7 @@
 """Computes the CRC-32 of medium-sized data without giving up the interpreter lock.
 
-`zlib.crc32` releases the lock for more than 5 KiB. Beside a busy event loop, getting it back takes about a millisecond,
-which is a hundred times as long as the checksum of 10 kB. A thread that checks thousands of such pieces would crawl.
+`zlib.crc32` releases the lock for more than 5 KiB. Beside a busy event loop, getting it back can take a
+millisecond, which is much longer than the checksum of 10 kB. A thread would wait that long for each payload.
 """
 
 from zlib import crc32
