@@ -150,8 +150,9 @@ def write_snapshot(file: File, meta: SnapshotMeta, chunks: Iterable[bytes], mani
     file.write(start, b"".join(block))
 
 
-def read_snapshot(file: ReadableFile, path: Path) -> Iterator[Part]:
-    """Verifies a snapshot file while it yields the content of each record.
+def read_snapshot(file: ReadableFile, path: Path, *, sums_chunks: bool = True) -> Iterator[Part]:
+    """Verifies a snapshot file while it yields the content of each record. Without `sums_chunks`, the checksum of
+    all chunks is skipped. The checksum of each record still detects damage.
 
     Raises:
         CorruptSnapshot: the file is damaged.
@@ -171,7 +172,7 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[Part]:
                 yield meta
             elif record.type == RecordType.END:
                 end = decode_end(record.body)
-                if end != (number, size, checksum) or record.end != file.size():
+                if end != (number, size, checksum if sums_chunks else end.checksum) or record.end != file.size():
                     raise MalformedBody("the END record does not match the chunks or the file size")
                 yield end
                 return
@@ -183,15 +184,16 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[Part]:
                 found, data = decode_chunk(_expect(record, RecordType.CHUNK))
                 if found != number:
                     raise MalformedBody(f"expected chunk {number}, found chunk {found}")
-                number, size, checksum = number + 1, size + len(data), crc32(data, checksum)
+                number, size = number + 1, size + len(data)
+                checksum = crc32(data, checksum) if sums_chunks else 0
                 yield data
     except MalformedBody as error:
         raise CorruptSnapshot(str(path), at, str(error)) from None
 
 
 def read_chunks(file: ReadableFile, path: Path) -> Iterator[bytes]:
-    """Returns only the chunks of a snapshot file. Raises like `read_snapshot`."""
-    return (part for part in read_snapshot(file, path) if isinstance(part, bytes))
+    """Returns only the chunks of a snapshot file that `inspect` has verified before. Raises like `read_snapshot`."""
+    return (part for part in read_snapshot(file, path, sums_chunks=False) if isinstance(part, bytes))
 
 
 def read_manifest(file: ReadableFile, path: Path) -> Manifest:
