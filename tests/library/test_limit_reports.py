@@ -24,7 +24,9 @@ async def test_every_limit_is_reported_everywhere(other, node):
             assert (f'mufakat_limit_used{{group="{group}",limit="{name}"}}' in metrics) is (limit["used"] is not None)
             limit["used"] = limit["value"]
             found = findings_of({}, {}, [], [], [], {"a": response, "b": response})
-            assert sum(f"(limit `{name}`)" in each.what for each in found) == (limit["when_full"] != "evicts")
+            # A limit that follows another limit is full together with it, so `doctor` names only that one.
+            is_reported = limit["when_full"] != "evicts" and not limit.get("follows")
+            assert sum(f"(limit `{name}`)" in each.what for each in found) == is_reported
             limit["used"] = 0
 
 
@@ -33,6 +35,8 @@ async def test_doctor_reports_the_same_for_older_nodes_without_when_full(other):
 
     for group, names in OLDER_REJECTING_LIMITS.items():
         limits = {name: groups[group][name] | {"used": groups[group][name]["value"]} for name in names}
+        for limit in limits.values():
+            del limit["follows"]
         responses = {"a": {"groups": {group: limits}}}
         expected = findings_of({}, {}, [], [], [], responses)
         for limit in limits.values():
