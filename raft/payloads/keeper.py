@@ -86,6 +86,8 @@ class PayloadKeeper:
         self._holds: set[Hold] = set()
         #: The index of the newest snapshot for which this node has begun to copy a leader's payloads.
         self._incoming_index: Index = 0
+        #: The index of the newest snapshot that was taken before any payload file existed.
+        self._plain_index: Index = 0
         #: True if some file may have become unnecessary since `maybe_free` last started.
         self._has_garbage = True
         self._freeing: asyncio.Task[None] | None = None
@@ -114,6 +116,7 @@ class PayloadKeeper:
     async def on_saved(self, index: Index, copied: StatePayloads) -> None:
         """Frees the memory of the payloads of a snapshot that is durably in effect."""
         if not copied.manifest and not self._files.last_number:
+            self._plain_index = index
             return
         await self._node.disk.run_aside(partial(self._files.use, index, copied.manifest))
         self._has_garbage = True
@@ -122,6 +125,10 @@ class PayloadKeeper:
             if owner is None or self._files.index != index:
                 return  # A snapshot from the leader has replaced this one.
             owner.release(key, ref)
+
+    def on_failed(self) -> None:
+        """Lets `maybe_free` delete the files of a snapshot that has failed, because the log may need their space."""
+        self._has_garbage = True
 
     def expect(self, index: Index) -> None:
         """Keeps all files until this node has committed `index`, because a leader's snapshot may need them."""
@@ -170,7 +177,7 @@ class PayloadKeeper:
         return node.is_current and self._incoming_index <= log.commit_index and self._is_manifest_current()
 
     def _is_manifest_current(self) -> bool:
-        return self._files.index == self._node.core.log.snapshot.index
+        return self._node.core.log.snapshot.index in (self._files.index, self._plain_index)
 
     async def _free(self, settled: asyncio.Future[None]) -> None:
         disk = self._node.disk

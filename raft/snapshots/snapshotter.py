@@ -98,6 +98,8 @@ class Snapshotter:
         self.taking = False
         self._not_before: Index = 0
         self._not_before_ms = 0
+        #: A service with payloads sets this to get a snapshot before it is due.
+        self.is_requested = False
         #: The work units counted up to the last snapshot or restore.
         self._work_before = 0
         self.interval = interval_after(0, node.config)
@@ -169,7 +171,7 @@ class Snapshotter:
         self._receiving.maybe_end_copy()
         self.reader.maybe_restore()
         self.keeper.maybe_free()
-        is_wanted = self.keeper.wants_snapshot(self.interval.bytes) or self.reader.wants_snapshot
+        is_wanted = self.is_requested or self.reader.wants_snapshot or self.keeper.wants_snapshot(self.interval.bytes)
         if is_wanted and node.core.now_ms >= self._not_before_ms:
             self._begin_taking()
 
@@ -179,7 +181,7 @@ class Snapshotter:
         if copied is None:
             return False
         self.taking = True
-        self.reader.wants_snapshot = False
+        self.is_requested = self.reader.wants_snapshot = False
         self.keeper.on_copied()
         self._work_before = node.applier.work
         self._start(self._take(*copied, StatePayloads(node.machine.payloads)), "take a snapshot")
@@ -196,6 +198,7 @@ class Snapshotter:
         except StorageError as error:
             logger.warning("no snapshot was taken", group=node.group, error=str(error))
             self._not_before, self._not_before_ms = meta.index + RETRY_ENTRIES, node.core.now_ms + RETRY_MS
+            self.keeper.on_failed()
             return
         finally:
             self.taking = False

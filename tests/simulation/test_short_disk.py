@@ -19,7 +19,7 @@ def world():
 
 
 def shorten(world, node):
-    node.disk.free_bytes = MARGIN_BYTES - 1
+    node.disk.free_bytes = MARGIN_BYTES - (1 << 20)
     world.sleep(6)
 
 
@@ -43,6 +43,21 @@ def test_sends_stop_at_all_nodes_until_the_space_returns(world, position):
 
     assert all(each["reason"] == "quota" and f"disk of {short.name}" in each["detail"] for each in rejected)
     assert push(world, key="k") == {"ok": True, "msg_id": "2"}
+
+
+def test_the_log_counts_towards_the_margin_and_a_snapshot_drops_consumed_messages(world):
+    node = world.nodes["n1"]
+    replica = node.context.nodes["queue"]
+    for _ in range(3):
+        call(world, "/queue/push", queue="q", payload="x" * 1_000_000)
+    call(world, "/queue/purge", queue="q")
+
+    shorten(world, node)
+    assert push(world)["ok"] and replica.snapshotter.taken == 0
+    node.disk.free_bytes = MARGIN_BYTES // 2
+    world.sleep(6)
+
+    assert not push(world)["ok"] and replica.snapshotter.taken == 1
 
 
 def test_every_kind_of_send_is_rejected(world):

@@ -150,7 +150,7 @@ async def ask(
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
     node, parts = call.node(), call.context.parts
     if node.payloads.files.used_bytes:
-        await _read_ahead(parts[PayloadLoader], command)
+        await _read_ahead(call, command)
     if isinstance(command, Pop) or call.given_key is not None:
         result = await call.replicate_at(node, command, original)
     else:
@@ -166,10 +166,11 @@ async def ask(
     return result
 
 
-async def _read_ahead(loader: PayloadLoader, command: Dequeue | Pop) -> None:
+async def _read_ahead(call: Call[QueueMachine], command: Dequeue | Pop) -> None:
+    loader = call.context.parts[PayloadLoader]
     if isinstance(command, Dequeue):
         await loader.read_ahead(command.queue, command.max)
-    elif unreadable := await loader.read_ahead(command.queue, POPS_AHEAD):
+    elif (unreadable := await loader.read_ahead(command.queue, POPS_AHEAD)) and not call.has_known_key():
         raise unreadable_error(unreadable[0], "A pop could lose it, so nothing was popped; /queue/deq still works.")
 
 
@@ -179,8 +180,8 @@ async def _load_item(loader: PayloadLoader, result: DequeueResult) -> None:
     if not found:
         raise refused(
             "outcome_unknown",
-            f"Message {message_id} was popped, but no node has supplied its payload. Retry with the same "
-            "`Idempotency-Key`.",
+            f"Message {message_id} was popped, but no node has supplied its payload. If the request had an "
+            "`Idempotency-Key`, start all nodes and retry with that key.",
         )
     result["item"] = found[message_id]
 

@@ -91,9 +91,14 @@ class PayloadLoader:
         return listed
 
     def _upcoming(self, name: str) -> Iterator[int]:
+        """Yields the ids of the ready messages in about the order of their delivery."""
         queue = self._node.machine.inner.store.queues.get(name)
-        lanes = () if queue is None or queue.settings.paused else queue.lanes
-        return chain.from_iterable(chain(lane.returned, lane.fresh) for lane in lanes)
+        if queue is None or queue.settings.paused:
+            return
+        for lane in queue.lanes:
+            yield from chain(lane.returned, lane.fresh)
+        if queue.groups is not None:
+            yield from map(queue.groups.id_at, queue.groups.waiting.after(0))
 
     async def _fill(self, listed: list[Listed]) -> list[int]:
         found = await self._node.payloads.read(listed)

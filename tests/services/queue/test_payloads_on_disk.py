@@ -13,8 +13,9 @@ import pytest
 from mufakat_server.raft.payload_refs import PayloadRef
 from mufakat_server.raft.payloads import keeper
 from mufakat_server.raft.payloads.reading import PayloadReader
-from mufakat_server.raft.storage import payloads
+from mufakat_server.raft.storage import DiskFull, payloads
 from mufakat_server.raft.storage.backup import backup_payloads, verify_backup
+from mufakat_server.services.queue.local.consuming import POPS_AHEAD
 from mufakat_server.services.queue.local.loading import PayloadLoader
 from mufakat_server.services.simulation.world import mufakat_world
 
@@ -371,6 +372,35 @@ def test_a_payload_that_no_node_has_is_neither_delivered_nor_dropped_and_blocks_
         backlog.world.sleep(40)
         stats = backlog.ask("/queue/stats?queue=q")
         assert (stats["ready"], stats["dead"], backlog.replica("n1").payloads.damaged) == (1, 0, 1)
+
+
+def test_a_pop_checks_the_messages_behind_the_active_one_of_a_group():
+    with backlog_of(0, nodes=1) as backlog:
+        backlog.fill(100, fields=lambda number: {"group": "g"})
+        backlog.damage("n1", 2)
+
+        assert backlog.ask("/queue/pop", {"queue": "q"})["code"] == 503
+
+
+def test_the_retry_of_a_pop_succeeds_although_a_later_payload_is_lost():
+    with backlog_of(200, nodes=1) as backlog:
+        backlog.damage("n1", POPS_AHEAD + 1)
+
+        results = [backlog.ask("/queue/pop", {"queue": "q"}, key=key) for key in ("first", "first", "second")]
+
+        assert [each.get("item") for each in results] == [text(0), text(0), None]
+
+
+def test_a_snapshot_that_runs_out_of_space_leaves_no_payload_file():
+    with backlog_of(0, nodes=1) as backlog:
+        backlog.replica("n1").snapshotter.is_requested = True
+        backlog.world.until(lambda: backlog.replica("n1").snapshotter.taken, 5, "a snapshot without payloads")
+        with patch.object(backlog.replica("n1").disk, "save_snapshot", AsyncMock(side_effect=DiskFull("full"))):
+            backlog.fill(60)
+
+        assert backlog.replica("n1").payloads.files.last_number > 0
+        assert backlog.files("n1")[1] == []
+        assert backlog.drain() == [*map(text, range(60))]
 
 
 def test_a_backup_contains_the_payloads_from_disk_and_from_memory(backlog, tmp_path):
