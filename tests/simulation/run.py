@@ -147,7 +147,9 @@ class Run:
     def on_slow(self, client: Client, node: str, path: str, asked_us: int) -> None:
         """Handles the timeout of a patient client. Fails the run unless a fault excuses the delay."""
         self.world.count("a patient client had no answer")
-        if not self.nemesis.was_affected(node, asked_us):
+        # Thin lines exist from the start. Sending the first backlog through them can take longer than a client waits.
+        is_long_upload = self.phase == "start" and "thin_lines" in self.plan.faults and path == "/queue/enq_batch"
+        if not is_long_upload and not self.nemesis.was_affected(node, asked_us):
             self.fail(f"{client.name} had no answer to {path}, asked of {node} at {asked_us}, which nothing hindered")
 
     def _on_exit(self, node: Node, process: Process, failure: BaseException | None) -> None:
