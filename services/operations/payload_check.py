@@ -5,9 +5,9 @@ A check of gigabytes takes longer than a request may. So it runs in the backgrou
 
 import asyncio
 from itertools import islice
-from typing import Any
+from typing import Annotated, Any, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.payload_refs import in_groups
@@ -30,8 +30,8 @@ LOADING_POLL_SECONDS = 0.1
 operations = Operations()
 
 
-class NoFields(Struct, forbid_unknown_fields=True):
-    """This operation has no parameters."""
+class CheckQuery(Struct, forbid_unknown_fields=True):
+    group: Annotated[Literal["queue"], Meta(description="only this group has payload files")] = "queue"
 
 
 class LostMessage(Struct):
@@ -43,7 +43,7 @@ class LostMessage(Struct):
 
 
 class PayloadCheck(Struct):
-    running: bool = True
+    running: bool
     total_bytes: int = 0
     checked_bytes: int = 0
     restored: int = 0
@@ -66,7 +66,7 @@ class LastPayloadCheck(Answer, kw_only=True):
 @operations.answers(
     "admin.check_payloads", post("/admin/check_payloads"), refuses=("not_ready", "storage_failed"), right="admin"
 )
-async def check_payloads(call: Call, body: NoFields) -> LastPayloadCheck:
+async def check_payloads(call: Call, body: CheckQuery) -> LastPayloadCheck:
     """Start to check this node's payload files, and to restore damaged payloads.
 
     The copies come from the other nodes. If a check is running already, no second one starts.
@@ -79,13 +79,13 @@ async def check_payloads(call: Call, body: NoFields) -> LastPayloadCheck:
     node: Replica[Any] = context.nodes[GROUP]
     last = context.parts.get(PayloadCheck)
     if last is None or not last.running:
-        check = context.parts[PayloadCheck] = PayloadCheck()
+        check = context.parts[PayloadCheck] = PayloadCheck(running=True)
         context.background.start("check payloads", _run(node, check))
     return _last_check(context)
 
 
 @operations.answers("admin.payload_check", get("/admin/payload_check"), right="admin")
-async def payload_check(call: Call, body: NoFields) -> LastPayloadCheck:
+async def payload_check(call: Call, body: CheckQuery) -> LastPayloadCheck:
     """Get the progress or the result of this node's last check of its payload files."""
     return _last_check(call.context)
 

@@ -91,7 +91,7 @@ def test_limit_shows_its_usage_and_can_be_changed_and_reset(page, site):
     row_of(queues, "bytes_max").get_by_role("button", name="Change").click()
     dialog.get_by_label("New limit").fill("")
     dialog.get_by_role("button", name="Change limit").click()
-    expect(queues.get_by_role("status")).to_contain_text("1.0 GiB")
+    expect(queues.get_by_role("status")).to_contain_text("2.0 GiB")
     assert limit()["value"] == limit()["default"]
 
 

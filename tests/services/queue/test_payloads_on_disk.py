@@ -256,8 +256,8 @@ def test_a_lagging_follower_fetches_only_the_payloads_that_it_lacks(backlog):
 def test_writers_continue_while_a_follower_copies_more_than_the_leader_would_wait_for(backlog):
     world, name = backlog.world, backlog.follower()
     leader = world.leader("queue").name
-    core = backlog.replica(leader).core
-    core.config = replace(core.config, catch_up_bytes_max=200_000)
+    node = backlog.replica(leader)
+    node.config = replace(node.config, core=replace(node.config.core, catch_up_bytes_max=200_000))
     world.nodes[name].kill()
     world.sleep(3)
     backlog.fill(1000, at=leader)
