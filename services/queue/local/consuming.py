@@ -170,7 +170,9 @@ async def _read_ahead(call: Call[QueueMachine], command: Dequeue | Pop) -> None:
     loader = call.context.parts[PayloadLoader]
     if isinstance(command, Dequeue):
         await loader.read_ahead(command.queue, command.max)
-    elif (unreadable := await loader.read_ahead(command.queue, POPS_AHEAD)) and not call.has_known_key():
+        return
+    unreadable = await loader.read_ahead(command.queue, POPS_AHEAD, is_check=True)
+    if unreadable and not call.has_known_key():
         raise unreadable_error(unreadable[0], "A pop could lose it, so nothing was popped; /queue/deq still works.")
 
 

@@ -39,22 +39,26 @@ class PayloadLoader:
         self._cache_bytes = 0
         #: The queues of the latest reads.
         self._recent: deque[str] = deque(maxlen=RECENT_READS)
+        #: The number of different queues in `_recent`. They must share the cache, or each would evict the payloads of
+        #: the others before their delivery.
+        self._queue_count = 1
         #: The running read of each queue. Concurrent consumers share it.
         self._reading: dict[str, asyncio.Task[list[int]]] = {}
 
-    async def read_ahead(self, queue: str, count: int) -> list[int]:
+    async def read_ahead(self, queue: str, count: int, *, is_check: bool = False) -> list[int]:
         """Loads the payloads of the next `count` ready messages. Returns the ids of those that no node supplies.
 
-        Other requests may take these messages first, so `load` may still have to read.
+        Other requests may take these messages first, so `load` may still have to read. With `is_check`, the caller
+        takes only the first message. The others stay in the cache, so they get only the queue's share of it.
         """
-        needed = self._uncached(queue, count, DELIVERY_BYTES_MAX)
+        needed = self._uncached(queue, count, DELIVERY_BYTES_MAX // (self._queue_count if is_check else 1))
         if not needed:
             return []
         task = self._reading.get(queue)
         if task is None:
             self._recent.append(queue)
-            # Many queues must share the cache, or each would evict the payloads of the others before their delivery.
-            ahead_bytes = min(AHEAD_BYTES_MAX, CACHE_BYTES_MAX // (2 * len(set(self._recent))))
+            self._queue_count = len(set(self._recent))
+            ahead_bytes = min(AHEAD_BYTES_MAX, CACHE_BYTES_MAX // (2 * self._queue_count))
             bytes_max = bytes_of(needed) + ahead_bytes
             listed = {*needed, *self._uncached(queue, count + AHEAD_MAX, bytes_max)}
             task = self._reading[queue] = self._background.start("read payloads", self._fill(sorted(listed)))
@@ -80,9 +84,8 @@ class PayloadLoader:
     def _uncached(self, name: str, count: int, bytes_max: int) -> list[Listed]:
         """Returns the payloads that must be read for the next ready messages, up to `count` and `bytes_max`."""
         messages, listed, size = self._node.machine.inner.store.messages, [], 0
-        for message_id in islice(self._upcoming(name), count):
-            if (message := messages.get(message_id)) is None:
-                continue
+        for message_id in islice(messages.existing(self._upcoming(name)), count):
+            message = messages[message_id]
             if isinstance(message.payload, PayloadRef) and message_id not in self._cache:
                 listed.append((message_id, int(message.payload)))
             size += len(message.payload)
@@ -91,7 +94,7 @@ class PayloadLoader:
         return listed
 
     def _upcoming(self, name: str) -> Iterator[int]:
-        """Yields the ids of the ready messages in about the order of their delivery."""
+        """Yields the ids of the ready messages in about the order of their delivery, and some of removed messages."""
         queue = self._node.machine.inner.store.queues.get(name)
         if queue is None or queue.settings.paused:
             return

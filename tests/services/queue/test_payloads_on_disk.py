@@ -15,6 +15,7 @@ from mufakat_server.raft.payloads import keeper
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage import DiskFull, payloads
 from mufakat_server.raft.storage.backup import backup_payloads, verify_backup
+from mufakat_server.services.queue.local import loading
 from mufakat_server.services.queue.local.consuming import POPS_AHEAD
 from mufakat_server.services.queue.local.loading import PayloadLoader
 from mufakat_server.services.simulation.world import mufakat_world
@@ -380,6 +381,37 @@ def test_a_pop_checks_the_messages_behind_the_active_one_of_a_group():
         backlog.damage("n1", 2)
 
         assert backlog.ask("/queue/pop", {"queue": "q"})["code"] == 503
+
+
+def test_a_pop_checks_the_messages_behind_cancelled_ones():
+    with backlog_of(300, nodes=1) as backlog:
+        backlog.damage("n1", POPS_AHEAD + 1)
+        backlog.ask("/queue/cancel", {"msg_ids": [str(each + 1) for each in range(POPS_AHEAD)]})
+
+        assert backlog.ask("/queue/pop", {"queue": "q"})["code"] == 503
+        assert backlog.ask("/queue/stats?queue=q")["ready"] == 300 - POPS_AHEAD
+
+
+def test_the_checks_of_pops_from_many_queues_do_not_evict_each_other():
+    queues, rounds = [f"q{each}" for each in range(6)], 10
+    with backlog_of(0, nodes=1) as backlog:
+        for queue in queues * 2:
+            backlog.ask("/queue/enq_batch", {"queue": queue, "messages": [{"payload": text(0)}] * 50})
+            backlog.world.sleep(1)
+
+        def pop_from_all():
+            assert all(backlog.ask("/queue/pop", {"queue": queue})["item"] == text(0) for queue in queues)
+
+        with (
+            patch.multiple(loading, CACHE_BYTES_MAX=160_000, DELIVERY_BYTES_MAX=40_000, AHEAD_BYTES_MAX=10_000),
+            patch.object(PayloadReader, "read", autospec=True, side_effect=PayloadReader.read) as read,
+        ):
+            pop_from_all()
+            read.reset_mock()
+            for _ in range(rounds):
+                pop_from_all()
+
+        assert sum(len(each.args[1]) for each in read.call_args_list) < 4 * rounds * len(queues)
 
 
 def test_the_retry_of_a_pop_succeeds_although_a_later_payload_is_lost():
