@@ -6,6 +6,7 @@ import traceback
 import pytest
 from playwright.sync_api import expect
 
+from mufakat_server.services.queue.local.loading import unreadable_error
 from tests.browser.tools import SCRIPT, check_on_all_screens, reject
 from tests.cluster.tools import ask
 
@@ -71,3 +72,12 @@ def test_headline_of_an_exception_group_is_its_inner_exception(page):
     headline = page.evaluate("async (text) => (await import('/web/page/shared/long_text.js')).headline(text)", text)
 
     assert f"ValueError: {inner.value}" == headline
+
+
+def test_a_lost_payload_is_not_explained_as_a_failed_disk(page):
+    error = unreadable_error(7, "This page cannot be shown.")
+    page.goto("/livez")
+
+    explain = "async (error) => (await import('/web/page/shared/error_messages.js')).explain(error)"
+
+    assert page.evaluate(explain, {"reason": error.reason, "message": error.detail}) == error.detail
