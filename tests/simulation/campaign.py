@@ -12,6 +12,7 @@ from multiprocessing import get_context
 FAILURES_MAX = 10
 #: A campaign with at least this many seeds fails if one of its `common` or `rare` coverage counters is zero.
 SEEDS_FOR_COMMON, SEEDS_FOR_RARE = 150, 2_000
+PROGRESS_SECONDS = 60
 
 
 @dataclass(slots=True)
@@ -45,11 +46,15 @@ def report_campaign(
     must be more than half of their sum."""
     began, cover = time.monotonic(), Counter[str]()
     count = failed = events = digest = cpu_seconds = 0
+    shown = began
     with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
         for outcome, seconds in pool.imap_unordered(partial(_timed, run_seed), seeds):
             count, events, cpu_seconds = count + 1, events + outcome.events, cpu_seconds + seconds
             digest ^= outcome.digest
             cover.update(outcome.cover)
+            if time.monotonic() >= shown + PROGRESS_SECONDS:
+                shown = time.monotonic()
+                print(f"  {count} of {len(seeds)} seeds after {shown - began:.0f} s", flush=True)
             if outcome.failure:
                 on_failure(outcome)
                 failed += 1
