@@ -183,7 +183,8 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "storage_failed": ErrorSpec(
         503, "This node's disk has failed or is full, so the request was not executed. Retry on another node.",
-        "This node's disk has failed or is full. Not executed: use another node.", 1,
+        "This node's disk has failed or is full, or no node has a message's payload. Not executed: use another node.",
+        1,
     ),
     "stopping": ErrorSpec(
         503, "This node is shutting down, so the request was not executed. Retry on another node.",
