@@ -20,18 +20,15 @@ from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, QueueClust
 from bench.busy.writers import Outcome
 from bench.program import run_program
 from bench.systems.programs import Missing
-from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.common.system.runtime import run
-from mufakat_server.raft.alarm import unnoticed_jump_ms
 
 #: Targets: the idle CPU time relative to etcd, and the time to the next write after the leader is killed or frozen.
 IDLE_RATIO_MAX = 1.5
 KILLED_MEDIAN_MS_MAX = 100
 FROZEN_MS_MAX = 1_500
-#: A new leader of the cache cannot know that the old one is dead, so it waits until that node's read lease has ended.
-#: With default settings, the margin of that lease is its minimum.
-LEASE_WAIT_MS = Settings().cache_lease_ms + unnoticed_jump_ms(Settings().heartbeat_ms)
+#: The cache cannot know that a node is dead, so it also waits until that node's read lease has ended.
+CACHE_KILLED_MEDIAN_MS_MAX = 350
 
 Result = TypeVar("Result")
 Start = Callable[[], AbstractContextManager[Cluster]]
@@ -82,15 +79,20 @@ def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:
     def cell(times_ms: list[int]) -> str:
         return f"median {median(times_ms):,.0f} ({_range(times_ms)})"
 
-    def measure(cluster: Cluster) -> int:
-        return round(1000 * run(situations.failover_seconds(cluster, sent)))
+    def measure(cluster: Cluster, *, of_leader: bool = True) -> int:
+        return round(1000 * run(situations.failover_seconds(cluster, sent, of_leader=of_leader)))
+
+    def row(title: str, ours: list[int], theirs: str, median_ms_max: int) -> Row:
+        is_met = median(ours) <= median_ms_max if sent is signal.SIGKILL else max(ours) <= FROZEN_MS_MAX
+        return Row(title, cell(ours), theirs, is_met)
 
     title = f"ms from {sent.name} of the leader to the next write"
     queue, cache, theirs = _alternate(title, runs, measure, partial(mufakat, kind=QueueCluster), mufakat, etcd)
-    is_killed = sent is signal.SIGKILL
-    for group, ours, lease_ms in (("queue", queue, 0), ("cache", cache, LEASE_WAIT_MS)):
-        is_met = median(ours) < KILLED_MEDIAN_MS_MAX + lease_ms if is_killed else max(ours) <= FROZEN_MS_MAX
-        yield Row(f"{title}, {group}", cell(ours), cell(theirs), is_met)
+    yield row(f"{title}, queue", queue, cell(theirs), KILLED_MEDIAN_MS_MAX)
+    yield row(f"{title}, cache", cache, cell(theirs), CACHE_KILLED_MEDIAN_MS_MAX)
+    title = f"ms from {sent.name} of a follower to the next write of a cache key that it holds"
+    (cache,) = _alternate(title, runs, partial(measure, of_leader=False), mufakat)
+    yield row(title, cache, "-", CACHE_KILLED_MEDIAN_MS_MAX)
 
 
 def _idle(_: int, seconds: float) -> Iterator[Row]:

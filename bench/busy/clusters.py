@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 from bench.cpu_time import listeners
 from bench.nodes import Nodes
@@ -42,6 +42,9 @@ class Cluster(ABC):
     def leader(self) -> Address | None:
         return next(filter(self.leads, self.addresses), None)
 
+    def share(self, key: bytes) -> None:  # noqa: B027 - only a cache has holders
+        """Makes every node a holder of the key."""
+
 
 class MufakatCluster(Cluster):
     name = OURS
@@ -59,6 +62,11 @@ class MufakatCluster(Cluster):
         status = _ask(address, "/status")
         return bool(status["groups"][self.group]["leader"] == status["id"])
 
+    def share(self, key: bytes) -> None:
+        _ask(self.addresses[0], self.write_path, self.write_body(key, b"x"))
+        for address in self.addresses:
+            _ask(address, "/cache/get", b'{"key":"%b"}' % key)
+
 
 class QueueCluster(MufakatCluster):
     """Writes to a queue. Unlike the cache, its new leader does not wait for the old leader's read lease."""
@@ -68,6 +76,9 @@ class QueueCluster(MufakatCluster):
 
     def write_body(self, key: bytes, value: bytes) -> bytes:
         return b'{"queue":"%b","payload":"%b"}' % (key, value)
+
+    def share(self, key: bytes) -> None:
+        pass
 
 
 class EtcdCluster(Cluster):
@@ -111,5 +122,6 @@ def process_at(address: Address) -> int:
 
 
 def _ask(address: Address, path: str, body: bytes | None = None) -> Any:
-    with urlopen("http://{}:{}".format(*address) + path, body, STATUS_SECONDS_MAX) as response:
+    request = Request("http://{}:{}".format(*address) + path, body, {"Content-Type": "application/json"})
+    with urlopen(request, timeout=STATUS_SECONDS_MAX) as response:
         return json.load(response)

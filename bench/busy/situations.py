@@ -43,12 +43,15 @@ async def with_busy_loops(cluster: Cluster, seconds: float) -> Outcome:
         return await keep_writing(cluster, seconds, LARGE_BYTES)
 
 
-async def failover_seconds(cluster: Cluster, sent: signal.Signals) -> float:
-    """Sends the signal to the leader, and returns the time until a write through another node succeeds."""
+async def failover_seconds(cluster: Cluster, sent: signal.Signals, *, of_leader: bool = True) -> float:
+    """Sends the signal to the leader or to a follower. Returns the time until a write through another follower
+    succeeds. In a cache, all nodes hold the key of that write."""
     await keep_writing(cluster, SETTLE_SECONDS)
     leader = cluster.leader()
     assert leader is not None
-    process, other = process_at(leader), next(each for each in cluster.addresses if each != leader)
+    other, follower = (each for each in cluster.addresses if each != leader)
+    process = process_at(leader if of_leader else follower)
+    cluster.share(b"key")
     written_s: list[float] = []
 
     async def attempt() -> None:

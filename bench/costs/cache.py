@@ -14,10 +14,13 @@ from bench.program import run_program
 from bench.systems import WRITE
 from bench.systems.mufakat import check, free_addresses, leader_first
 from bench.users import Address, do
+from mufakat_server.common.settings.config import Settings
 
 ROUNDS = 5
-#: The duration of a read lease, plus 200 ms.
-DELAY_MS_MAX = 800
+#: The duration of a short read lease, plus 200 ms.
+DELAY_MS_MAX = Settings().cache_short_lease_ms + 200
+#: The leader of a new group waits for long leases at first.
+SETTLE_SECONDS = 1
 
 
 def put_ms(address: Address, key: str) -> float:
@@ -46,6 +49,7 @@ def main() -> int:
         TemporaryDirectory(prefix="mufakat-bench-") as home,
         Nodes(Path(home), free_addresses(3), MUFAKAT_GROUPS="cache").running() as nodes,
     ):
+        sleep(SETTLE_SECONDS)
         return int(max(first_write_ms(nodes, f"key-{number}") for number in range(ROUNDS)) > DELAY_MS_MAX)
 
 
