@@ -415,6 +415,9 @@ def _timing(context: NodeContext, group: str) -> Timing:
 
 
 def _node_config(settings: Settings, group: str) -> NodeConfig:
+    # A short lease keeps the margin of a long one, because a user may have chosen it to cover a clock that stops.
+    percent = settings.cache_lease_drift_percent if settings.cache_short_lease_ms else 0
+    long_margin_ms = settings.cache_lease_ms * percent // 100
     return NodeConfig(
         group=group,
         core=CoreConfig(
@@ -424,8 +427,9 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             election_timeout_limit_ms=settings.election_timeout_limit_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
+            short_lease_ms=settings.cache_short_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            lease_margin_ms_min=unnoticed_jump_ms(settings.heartbeat_ms),
+            lease_margin_ms_min=max(unnoticed_jump_ms(settings.heartbeat_ms), long_margin_ms),
             # The node raises this limit when the interval between snapshots grows (`raft.snapshots.interval`).
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),

@@ -48,6 +48,9 @@ CACHE_FALLBACKS = {
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
+#: The shortest read lease of the cache.
+LEASE_MS_MIN = 100
+
 #: By default, the audit log is `<log_file>.audit`. Without a log file, it is `<data_dir>/audit.log`.
 AUDIT_SUFFIX, AUDIT_NAME = ".audit", "audit.log"
 
@@ -278,13 +281,14 @@ class Settings:
     )
     cache_lease_ms: int = _setting(
         600,
-        "Duration of the read leases that this node grants as the cache leader. Nodes may use different values.",
-        bounds=(100, 60_000),
+        "Duration of the read leases that this node grants as the cache leader. If not set, they are shorter "
+        "while all nodes reply quickly. Nodes may use different values.",
+        bounds=(LEASE_MS_MIN, 60_000),
     )
     cache_lease_drift_percent: int = _setting(
         5,
-        "Margin for clock errors that the cache leader adds to a read lease, in percent of the lease. With the "
-        "default heartbeat, the margin is at least 70 ms.",
+        "Margin for clock errors that the cache leader adds to a read lease, in percent of MUFAKAT_CACHE_LEASE_MS. "
+        "With the default heartbeat, the margin is at least 70 ms.",
         bounds=(0, 50),
     )
     cache_policy: str = _setting(
@@ -365,6 +369,13 @@ class Settings:
     def client_ports(self) -> range:
         """The client ports for which the peer port (client port + offset) is between 1 and 65535."""
         return range(max(1, 1 - self.peer_port_offset), min(65_536, 65_536 - self.peer_port_offset))
+
+    @property
+    def cache_short_lease_ms(self) -> int:
+        """The duration of read leases while the nodes reply quickly, or 0 if `cache_lease_ms` always applies. An idle
+        cluster needs three heartbeats to renew a lease in time, and the rest allows for late timers."""
+        short_ms = max(LEASE_MS_MIN, 4 * self.heartbeat_ms + 20)
+        return short_ms if short_ms < self.cache_lease_ms and "cache_lease_ms" not in self.given else 0
 
     def address_of(self, node_id: str) -> str:
         return join_address(*self.cluster[node_id])

@@ -89,6 +89,7 @@ class Metrics:
     mufakat_membership = GaugeFamily("Membership of this node: 0 not a member, 1 learner, 2 voter", "group")
     mufakat_log_version = GaugeFamily("Log version of the group, which all its members support", "group")
     mufakat_read_lease_valid = GaugeFamily("1 while this node may serve reads from its own memory", "group")
+    mufakat_read_lease_seconds = GaugeFamily("Longest duration of a read lease that the group allows now", "group")
     mufakat_snapshots_sent_total = CounterFamily("Complete snapshots that this node sent to members", "group")
     mufakat_snapshots_received_total = CounterFamily("Snapshots that this node installed from a leader", "group")
     mufakat_group_refused = GaugeFamily("1 if this node does not run the group because of damaged data", "group")

@@ -24,6 +24,10 @@ class CoreConfig:
     #: Duration of the read leases that this node grants as leader; 0 disables them. A lease lets a node serve reads
     #: locally. Nodes may use different values: the group's configuration tells a new leader how long old leases last.
     lease_ms: int = 0
+    #: The leader grants this shorter duration while its members reply quickly (`raft.core.lease_duration`). 0: never.
+    short_lease_ms: int = 0
+    #: The leader returns to short leases this long after late renewals have last been frequent.
+    long_lease_hold_ms: int = 10_000
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5
     #: The leader waits at least this long beyond the end of a lease, however small the drift of that lease is. It

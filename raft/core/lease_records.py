@@ -66,6 +66,8 @@ class Leases:
         self._granted: dict[NodeId, _Expiry] = {}
         #: Leader: time at which all leases that earlier leaders granted have expired.
         self._earlier = _Expiry(0)
+        #: Leader: time at which all leases have expired that it had before it last shortened their duration.
+        self._longer = _Expiry(0)
         #: Leader: if a new member reuses the id of a removed server, the expiry time of the removed server's lease.
         self._earlier_members: dict[NodeId, _Expiry] = {}
         #: Leader: `(commit index, time)` at the last two heartbeats, newest first.
@@ -90,7 +92,7 @@ class Leases:
         """Assumes that the leases of other nodes have not aged, because the pause may be a jump of this clock."""
         self.paused_ms += pause_ms
         self.members_changed_ms += pause_ms
-        for expiry in (self._earlier, *self._granted.values(), *self._earlier_members.values()):
+        for expiry in (self._earlier, self._longer, *self._granted.values(), *self._earlier_members.values()):
             expiry.on_pause(pause_ms)
 
     # Follower
@@ -125,6 +127,15 @@ class Leases:
         self._commit_marks = ((0, now_ms), (0, now_ms))
         self.leader_until_ms = 0
         self._earlier = _Expiry(now_ms + longest_ms)
+
+    def on_shortened(self, until_ms: int) -> None:
+        """Leader: records that it grants shorter leases from now on. The longer ones expire by `until_ms`."""
+        self._longer = _Expiry(until_ms)
+
+    @property
+    def longer_until_ms(self) -> int:
+        """Leader: time at which all leases have expired that may be longer than its present ones."""
+        return max(self._earlier.at_ms, self._longer.at_ms)
 
     def on_joined(self, node: NodeId) -> None:
         """Leader: records a new member. A removed server that had the same id may still hold a lease."""

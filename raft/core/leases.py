@@ -5,7 +5,7 @@ A *response* goes to a client. A *reply* is a follower's answer to AppendEntries
 *releases* the response, and tells the followers in AppendEntries. Responses are released in log order.
 docs/coherence.md has the safety argument. Leases are enabled only if the setting `lease_ms` is > 0.
 
-    L   the lease duration: the smaller of the leader's `lease_ms` and `lease_ms` in the committed Raft configuration
+    L   the lease duration: the leader's choice (`lease_duration`), but at most `lease_ms` in the Raft configuration
     Q   the send time of the leader's latest round of AppendEntries that a quorum has acknowledged
     M   the time of the leader's second-last heartbeat
 
@@ -21,9 +21,9 @@ waiting leader applies the margin, with its own settings. So no message has it, 
    - The follower serves until s + d. The leader assumes that the lease lasts until R + d + margin. The leader's
      estimate is never too early, because s is before R.
    - The follower never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
-3. Nodes may have different `lease_ms` settings. The duration in the configuration bounds all leases: a leader
-   raises it before granting longer leases, and lowers it only after they have expired. So a new leader knows how
-   long it must wait for the leases of earlier leaders (rule 7).
+3. Leaders may choose different durations, and may change their choice. The duration in the configuration bounds all
+   leases. A higher value applies from its commit on. A leader appends a lower value only after all longer leases have
+   expired, and that value applies at once. So a new leader knows how long it must wait for earlier leases (rule 7).
 4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes. A
    member must first apply that configuration.
 5. If the leader released the response to an entry because a node's lease had expired, that node gets no new lease
@@ -46,14 +46,16 @@ from .types import NO_NODE, Configuration, Index, NodeId, Role
 
 
 def longest_ms(raft: Server) -> int:
-    """Returns an upper bound on the duration of any existing lease, on this node's clock."""
-    return _longest_ms(raft, raft.configuration)
+    """Returns an upper bound on the duration of any existing lease, on this node's clock. The settings count too,
+    because an older release did not record L in the configuration.
+    Without that record, a long lease is assumed."""
+    config, agreed_ms = raft.config, raft.configuration.lease_ms
+    own_ms = config.short_lease_ms if agreed_ms and config.short_lease_ms else config.lease_ms
+    return _with_margin_ms(raft, max(own_ms, agreed_ms))
 
 
-def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """Returns L + margin, plus 2 ms for clock rounding. Here L is the larger of the configuration's value and this
-    node's setting. The setting counts because an older release did not record L in the configuration."""
-    lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
+def _with_margin_ms(raft: Server, lease_ms: int) -> int:
+    """Adds the margin, and 2 ms for clock rounding."""
     return lease_ms + _margin_ms(raft, lease_ms) + 2
 
 
@@ -67,12 +69,26 @@ def removal_unknown_ms(raft: Server) -> int:
     If the other node has a lease but lacks the deletion, the deletion was committed after M (rule 6). The lease ends
     by M + 2L (rule 1), which is at most 2L from now. The result is over 3L, because the clocks may differ.
     """
-    return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
+    return 3 * _with_margin_ms(raft, max(raft.config.lease_ms, raft.configurations.at(raft.applied_index).lease_ms))
 
 
-def _length_ms(raft: Server) -> int:
+def _length_ms(raft: Server, committed: Configuration) -> int:
     """Leader: returns L, the duration of its own lease and of the leases that it grants."""
-    return min(raft.config.lease_ms, raft.configurations.at(raft.log.commit_index).lease_ms)
+    return min(raft.lease_duration.wanted_ms, committed.lease_ms, raft.configurations.latest.lease_ms)
+
+
+def choose_duration(raft: Server) -> None:
+    """Leader: changes between short and long leases. Call this at each periodic heartbeat."""
+    before_ms = raft.lease_duration.wanted_ms
+    raft.lease_duration.on_heartbeat(raft.progress, raft.now_ms)
+    if raft.lease_duration.wanted_ms < before_ms:
+        raft.leases.on_shortened(raft.now_ms + _with_margin_ms(raft, before_ms))
+
+
+def duration_to_agree_ms(raft: Server) -> int:
+    """Leader: returns the lease duration that the configuration should have. A group's first value is never the
+    short one, because it must cover the leases of an older release."""
+    return raft.lease_duration.wanted_ms if raft.configuration.lease_ms else raft.config.lease_ms
 
 
 def check_lease_duration(raft: Server, configuration: Configuration) -> None:
@@ -80,10 +96,10 @@ def check_lease_duration(raft: Server, configuration: Configuration) -> None:
     lease_ms, agreed_ms = configuration.lease_ms, raft.configuration.lease_ms
     if lease_ms == agreed_ms:
         return
-    if lease_ms != raft.config.lease_ms:
-        raise ConfigurationRefused("a leader can propose only the lease duration of its own settings")
-    if lease_ms < agreed_ms and raft.now_ms < raft.leases.may_serve_until_ms(NO_NODE):
-        raise ConfigurationBusy("longer leases from an earlier leader may still be valid; try again")
+    if lease_ms != duration_to_agree_ms(raft):
+        raise ConfigurationRefused("a leader can propose only the lease duration that it has chosen")
+    if lease_ms < agreed_ms and raft.now_ms < raft.leases.longer_until_ms:
+        raise ConfigurationBusy("longer leases may still be valid; try again")
 
 
 def on_ack(raft: Server, node: NodeId, reply: int) -> None:
@@ -98,7 +114,7 @@ def on_ack(raft: Server, node: NodeId, reply: int) -> None:
     if raft.progress[node].applied_index < needed_index:
         return
     # Add 1 ms, because the clock is rounded down and the reply may have arrived up to 1 ms after `now_ms`.
-    received_ms, lease_ms = raft.now_ms + 1, min(raft.config.lease_ms, agreed.lease_ms)
+    received_ms, lease_ms = raft.now_ms + 1, _length_ms(raft, agreed)
     until_ms = min(election.quorum_contact_ms(raft) + lease_ms, raft.leases.marked_ms + 2 * lease_ms)
     duration_ms = min(lease_ms, until_ms - received_ms)
     if duration_ms > 0:
@@ -133,7 +149,7 @@ def known_until_ms(raft: Server, now_ms: int) -> int:
 
 def _own_until_ms(raft: Server) -> int:
     """Leader: computes the expiry time of its own lease."""
-    lease_ms = _length_ms(raft)
+    lease_ms = _length_ms(raft, raft.configurations.at(raft.log.commit_index))
     return min(election.quorum_contact_ms(raft) + lease_ms, raft.leases.marked_ms + 2 * lease_ms)
 
 

@@ -25,6 +25,7 @@ from . import (
     transfer,
 )
 from .errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
+from .lease_duration import LeaseDuration
 from .messages import Message
 from .progress import ProgressState
 from .ready import EMPTY_READY, CoreStatus, Persist, Ready
@@ -176,8 +177,8 @@ class RaftCore(Server):
             # This is a rejection, or entries may have been lost.
             return False
         if self.config.lease_ms:
-            # The delay shortens the next lease by up to one heartbeat, like a slow network. So most of the current
-            # lease must be left.
+            # The delay shortens the next lease by up to one heartbeat, like a slow network. So the last reply must be
+            # recent. A short lease allows for this delay, and `lease_duration` notices a longer one.
             is_fresh = 4 * (self.now_ms - progress.acked_sent_ms) < self.config.lease_ms
             # A response that is not released may wait for the applied index in the reply.
             if not is_fresh or self.leases.released_index < log.commit_index:
@@ -365,6 +366,7 @@ class RaftCore(Server):
         self.opening_index = NOT_OPEN if self.opens_late else self.term_start_index
         self.heartbeat_deadline_ms = self.now_ms + self.config.heartbeat_ms
         self.leases.on_elected(self.now_ms, leases.longest_ms(self))
+        self.lease_duration = LeaseDuration(self.config)
         self.append_own(EntryKind.NOOP, (b"",))
 
     def append_own(self, kind: EntryKind, datas: Sequence[bytes]) -> Index:

@@ -106,8 +106,8 @@ def maybe_promote(raft: Server, peer: NodeId) -> None:
 
 
 def maybe_propose_lease_duration(raft: Server) -> None:
-    """Leader: proposes a configuration with this node's `lease_ms` (read lease duration), if the value differs."""
-    lease_ms, configuration = raft.config.lease_ms, raft.configuration
+    """Leader: proposes a configuration with the read lease duration that it needs, if the value differs."""
+    lease_ms, configuration = leases.duration_to_agree_ms(raft), raft.configuration
     if lease_ms == configuration.lease_ms or not raft.may_agree:
         return
     try:

@@ -335,6 +335,8 @@ def on_heartbeat_due(raft: Server) -> None:
     transfer.check_deadline(raft)
     cluster_time.for_message(raft)
     raft.leases.on_heartbeat(raft.log.commit_index, raft.now_ms)
+    if raft.config.short_lease_ms:
+        leases.choose_duration(raft)
     reconfiguration.maybe_propose_lease_duration(raft)
     broadcast_heartbeat(raft)
 

@@ -12,6 +12,7 @@ from random import Random
 
 from . import messages
 from .config import CoreConfig
+from .lease_duration import LeaseDuration
 from .lease_records import Leases
 from .log import RaftLog
 from .membership import ConfigurationHistory
@@ -124,6 +125,7 @@ class Server(ABC):
         # Start at a random number, so that a grant from before a restart cannot match a new reply.
         # A start value from the clock could repeat, because the clock resets at a reboot.
         self.leases = Leases(now_ms, last_reply=random.getrandbits(61) if config.lease_ms else 0)
+        self.lease_duration = LeaseDuration(config)
         self.election.deadline_ms = now_ms + self.timeouts.draw_ms(random)
         self.cluster_time = ClusterTime(now_ms)
         #: If True, the node skips one election timeout so that another node wins. Set while it restores a snapshot.

@@ -101,6 +101,7 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
                 yield metrics.mufakat_payload_files_bytes, (group,), node.payloads.files.file_bytes
             if status.read_lease_ms is not None:
                 yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0
+                yield metrics.mufakat_read_lease_seconds, (group,), node.core.configuration.lease_ms / 1000
             for peer, entries in status.replication_lags:
                 yield metrics.mufakat_replication_lag_entries, (group, peer), entries
             # A stall is a pause of the event loop. All replicas share that loop, so do not add up their counts.

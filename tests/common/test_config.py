@@ -202,3 +202,21 @@ def test_explicit_election_timeouts_are_fixed_unless_a_limit_is_given(given, exp
     settings = load_settings({f"MUFAKAT_ELECTION_TIMEOUT_{name}_MS": str(value) for name, value in given.items()})
 
     assert tuple(getattr(settings, f"election_timeout_{name}_ms") for name in ("min", "max", "limit")) == expected
+
+
+@pytest.mark.parametrize(
+    ("variables", "short_ms"),
+    [
+        ({}, 220),
+        ({"MUFAKAT_HEARTBEAT_MS": "5"}, 100),
+        ({"MUFAKAT_HEARTBEAT_MS": "100"}, 420),
+        ({"MUFAKAT_HEARTBEAT_MS": "250"}, 0),
+        ({"MUFAKAT_CACHE_LEASE_MS": "600"}, 0),
+        ({"MUFAKAT_CACHE_LEASE_MS": ""}, 220),
+    ],
+    ids=str,
+)
+def test_short_leases_follow_the_heartbeat_unless_the_duration_is_set(variables, short_ms):
+    settings = load_settings(variables)
+
+    assert (settings.cache_short_lease_ms, settings.cache_lease_ms) == (short_ms, 600)

@@ -368,7 +368,7 @@ class Faults:
             return None
         node, operator = self._world.add_node(), self._run.operator
         self._tell(f"{node.name} comes as a new one")
-        node.variables["MUFAKAT_CACHE_LEASE_MS"] = str(self._random.choice(LEASES_MS))
+        node.variables["MUFAKAT_CACHE_LEASE_MS"] = self._random.choice(LEASES_MS)
         self._run.set_links()
         node.start()
         operator.begin(operator.add(node))
@@ -377,8 +377,8 @@ class Faults:
     def _other_lease(self) -> Undo:
         """Restarts a node with a different read lease duration."""
         node = self._any()
-        node.variables["MUFAKAT_CACHE_LEASE_MS"] = length = str(self._random.choice(LEASES_MS))
-        self._tell(f"{node.name} is started anew with leases of {length} ms")
+        node.variables["MUFAKAT_CACHE_LEASE_MS"] = length = self._random.choice(LEASES_MS)
+        self._tell(f"{node.name} is started anew with leases of {length or 'the default'} ms")
         node.kill()
         node.start()
         return _nothing

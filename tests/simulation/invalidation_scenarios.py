@@ -64,7 +64,7 @@ class InvalidationScenario:
         self._writer = Writer(run, f"writer {name}")
         self._reader, self._other = (CacheClient(run, f"reader {number} {name}") for number in (1, 2))
         self._random = self._writer.random
-        self._lease_s = int(run.world.nodes[leader].variables["MUFAKAT_CACHE_LEASE_MS"]) / 1000
+        self._lease_s = int(run.world.nodes[leader].variables["MUFAKAT_CACHE_LEASE_MS"] or 600) / 1000
         self._election_s = int(run.plan.settings["MUFAKAT_ELECTION_TIMEOUT_MAX_MS"]) / 1000
         self._leader = leader
         kind = self._random.choice(self._kinds)

@@ -91,8 +91,8 @@ BEHAVIOURS = {
 }
 #: Redis port of the nodes that host the cache.
 REDIS_PORT = 6379
-#: Choices for the read lease duration of a node.
-LEASES_MS = (150, 400, 600, 1_500)
+#: Choices for the read lease duration of a node. With the default, the leader changes between short and long leases.
+LEASES_MS = ("150", "400", "", "1500")
 #: A work budget so small that starting or catching up takes many turns of the Raft driver.
 TURN_WORK_FEW = 30
 #: Choices for the work of a Redis command between two pauses. With 300, a command with two splices needs a long run.

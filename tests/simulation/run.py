@@ -105,7 +105,7 @@ class Run:
         self.left_out = left_out
         self.world = World(plan.seed, nodes=plan.node_count, groups=plan.groups, settings=plan.settings)
         for node, lease_ms in zip(self.world.nodes.values(), plan.leases_ms, strict=False):
-            node.variables["MUFAKAT_CACHE_LEASE_MS"] = str(lease_ms)
+            node.variables["MUFAKAT_CACHE_LEASE_MS"] = lease_ms
         self.phase = "start"
         #: Time at which all faults were healed and the groups served again. None until then.
         self.healed_us: int | None = None

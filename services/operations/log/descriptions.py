@@ -57,6 +57,8 @@ def _configuration(data: bytes) -> str:
     end = ""
     if learners:
         end = _listed("; learners", map(printable, learners), len(learners), length_max=DESCRIPTION_LENGTH_MAX // 2)
+    if configuration.lease_ms:
+        end += f"; read leases of {configuration.lease_ms} ms"
     length_max = DESCRIPTION_LENGTH_MAX - len(end)
     return _listed("configuration: voters", map(printable, voters), len(voters), length_max=length_max) + end
 

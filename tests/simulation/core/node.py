@@ -147,20 +147,24 @@ class SimNode(Replica):
             reads_waiting_max=8,
             catch_up_patience_ms=4 * plan.election_timeout_max_ms,
             catch_up_slowing_ms=plan.election_timeout_max_ms,
-            lease_ms=self._lease_ms(),
+            **self._lease_durations(),
             # Two clocks may differ by twice the spread, and the drift allowance must cover that.
             # The margin has no floor, which would exceed these short leases and hide errors in their arithmetic.
             lease_drift_percent=5 + plan.clock_spread_permille // 4,
             **plan.limits,
         )
 
-    def _lease_ms(self) -> int:
-        """Returns the lease duration. For even seeds it varies per start, as during a rolling change of the
-        setting."""
+    def _lease_durations(self) -> dict[str, int]:
+        """Returns the settings for the lease duration. For even seeds it varies per start, as during a rolling change
+        of the setting. For half of the other seeds, leaders often change between short and long leases."""
         plan = self.group.plan
-        if plan.seed % 2:
-            return plan.lease_ms
-        return plan.lease_ms * Random(f"lease {plan.seed} {self.id} {self.boots}").choice((1, 1, 4))
+        if plan.seed % 4 == 1:
+            return {"lease_ms": plan.lease_ms}
+        if plan.seed % 4 == 3:
+            short_ms = plan.lease_ms and min(plan.lease_ms // 2, 4 * plan.heartbeat_ms)
+            hold_ms = 10 * plan.heartbeat_ms
+            return {"lease_ms": plan.lease_ms, "short_lease_ms": short_ms, "long_lease_hold_ms": hold_ms}
+        return {"lease_ms": plan.lease_ms * Random(f"lease {plan.seed} {self.id} {self.boots}").choice((1, 1, 4))}
 
     def _has_pre_vote(self) -> bool:
         plan = self.group.plan

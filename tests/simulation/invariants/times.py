@@ -86,6 +86,33 @@ class LeaseStopsFirst(Observer):
             )
 
 
+class LeasesWithinAgreedDuration(Observer):
+    """No lease of a leader's term has more time left than the next leader may find in the configuration. That is the
+    committed or the latest configuration, because an uncommitted entry may or may not survive."""
+
+    section = "design: the cache's coherence protocol"
+
+    def __init__(self, group) -> None:
+        super().__init__(group)
+        #: The end of the longest lease of each term, and the latest grant to each holder.
+        self._until_ms: dict[Term, int] = {}
+        self._seen: dict[tuple[Term, str], tuple[int, int]] = {}
+
+    def on_state(self, node: Replica) -> None:
+        core, term = node.core, node.core.state.term
+        if not core.config.lease_ms or core.state.role is not Role.LEADER:
+            return
+        until_ms = max(self._until_ms.get(term, 0), core.leases.leader_until_ms)
+        for holder, grant in core.leases._grants.items():
+            if self._seen.get((term, holder)) != grant:
+                self._seen[term, holder] = grant
+                until_ms = max(until_ms, core.now_ms + grant[1])
+        self._until_ms[term] = until_ms
+        agreed_ms = min(core.configuration.lease_ms, core.configurations.at(core.log.commit_index).lease_ms)
+        if (left_ms := until_ms - node.now_ms()) > agreed_ms:
+            self.fail(f"a lease of {node.id} lasts {left_ms} ms more, but the next leader may wait {agreed_ms} ms")
+
+
 class LeasesGranted(Observer):
     """A leader grants no read lease that outlasts its own lease, and none that lets a node lag for long.
 

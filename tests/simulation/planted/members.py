@@ -28,9 +28,9 @@ BUGS = (
     ),
     Bug(
         "leader_waits_for_leases_of_its_own_length",
-        "raft.core.leases:_longest_ms",
-        "max(raft.config.lease_ms, agreed.lease_ms)",
-        "raft.config.lease_ms",
+        "raft.core.leases:longest_ms",
+        "max(own_ms, agreed_ms)",
+        "own_ms",
         group="cache",
         symptom="a stale read while the length of leases differs from node to node",
     ),

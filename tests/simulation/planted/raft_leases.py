@@ -20,14 +20,14 @@ BUGS = (
     Bug(
         "lease_grows_with_the_timeout",
         "raft.core.leases:on_ack",
-        "min(raft.config.lease_ms, agreed.lease_ms)",
-        "round(raft.timeouts.factor * min(raft.config.lease_ms, agreed.lease_ms))",
+        "_length_ms(raft, agreed)",
+        "round(raft.timeouts.factor * _length_ms(raft, agreed))",
     ),
     Bug(
         "leaders_lease_grows_with_the_timeout",
         "raft.core.leases:_own_until_ms",
-        "_length_ms(raft)",
-        "round(raft.timeouts.factor * _length_ms(raft))",
+        "    return min(",
+        "    lease_ms = round(raft.timeouts.factor * lease_ms)\n    return min(",
     ),
     Bug(
         "pause_extends_the_leaders_lease",
@@ -57,9 +57,21 @@ BUGS = (
     ),
     Bug(
         "new_leader_waits_by_its_own_setting",
-        "raft.core.leases:_longest_ms",
-        "max(raft.config.lease_ms, agreed.lease_ms)",
-        "raft.config.lease_ms",
+        "raft.core.leases:longest_ms",
+        "max(own_ms, agreed_ms)",
+        "own_ms",
+    ),
+    Bug(
+        "agreed_duration_falls_before_the_long_leases_end",
+        "raft.core.lease_records:Leases.on_shortened",
+        "_Expiry(until_ms)",
+        "_Expiry(0)",
+    ),
+    Bug(
+        "long_lease_is_granted_before_it_is_agreed",
+        "raft.core.leases:_length_ms",
+        ", committed.lease_ms, raft.configurations.latest.lease_ms)",
+        ", committed.lease_ms and raft.config.lease_ms)",
     ),
     Bug(
         "lease_leaves_out_the_drift",
