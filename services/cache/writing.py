@@ -12,7 +12,6 @@ from contextlib import suppress
 from typing import Any, overload
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.shielding import shield
 from mufakat_server.raft.errors import NoLeader, NotKnownToAll, OutcomeUnknown, Reserved
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.context import NodeContext
@@ -61,8 +60,7 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
         try:
             if may_batch and type(command) is Put:
                 item = (command.key, command.value, command.ttl_ms, None)
-                result = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
-                return await shield(result)
+                return await write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
             write_batcher.close()
             return _on_result(context, command, await call.replicate(command))
         except Reserved:
@@ -113,17 +111,17 @@ class WriteBatcher:
 
     def write(self, item: PutItem, deadline_ms: int = 0) -> "asyncio.Future[WriteResult]":
         """Adds a write to the open batch, and returns a future with the result or an error of `Call.replicate`.
-
-        All writers of the batch share the future, so await it through `shield`.
-        """
-        entry = self._open
+        Cancelling the future does not cancel the write."""
+        entry, loop = self._open, asyncio.get_running_loop()
         if entry is None or not entry.fits(item, deadline_ms):
             self.close()
             entry = self._open = _Batch(deadline_ms)
-            asyncio.get_running_loop().call_soon(self._propose, entry)
+            loop.call_soon(self._propose, entry)
         entry.bytes += len(item[0]) + len(item[1])
         entry.items[item[0]] = item
-        return entry.result
+        result: asyncio.Future[WriteResult] = loop.create_future()
+        entry.results.append(result)
+        return result
 
     def _propose(self, entry: "_Batch") -> None:
         if self._open is not entry:
@@ -145,7 +143,7 @@ class WriteBatcher:
         self, entry: "_Batch", command: Put | PutMany, result: Coroutine[Any, Any, WriteResult]
     ) -> None:
         try:
-            entry.result.set_result(_on_result(self._context, command, await result))
+            entry.complete(_on_result(self._context, command, await result))
         except asyncio.CancelledError:
             entry.fail(OutcomeUnknown("this node stopped before the outcome was known"))
             raise
@@ -154,18 +152,24 @@ class WriteBatcher:
 
 
 class _Batch:
-    __slots__ = ("bytes", "deadline_ms", "items", "result")
+    __slots__ = ("bytes", "deadline_ms", "items", "results")
 
     def __init__(self, deadline_ms: int) -> None:
         self.deadline_ms = deadline_ms
         self.items: dict[str, PutItem] = {}
         self.bytes = 0
-        self.result: asyncio.Future[WriteResult] = asyncio.get_running_loop().create_future()
+        #: Each writer has its own future, so that a cancelled writer does not affect the others.
+        self.results: list[asyncio.Future[WriteResult]] = []
+
+    def complete(self, result: WriteResult) -> None:
+        for future in self.results:
+            if not future.done():
+                future.set_result(result)
 
     def fail(self, error: Exception) -> None:
-        self.result.set_exception(error)
-        # All writers may have left. Retrieving the error keeps asyncio from logging it as a bug.
-        self.result.exception()
+        for future in self.results:
+            if not future.done():
+                future.set_exception(error)
 
     def fits(self, item: PutItem, deadline_ms: int) -> bool:
         return (
