@@ -14,6 +14,7 @@ from mufakat_server.services.protocols.http.listeners import OpenPort, listen_to
 from .failover.availability import NO_PORT, QUESTION
 from .listener import RedisListener
 from .local_reads import LocalReads
+from .misses import Misses
 from .views import Views
 from .writes.field_sweeper import FieldSweeper
 from .writes.forwarder import Forwarder
@@ -25,7 +26,7 @@ logger = get_logger("services.redis.port")
 
 def attach(context: NodeContext) -> None:
     """Lets this node run Redis commands. A leader needs this even if its own port is off."""
-    for part in (Views, StallRecords, Receiver, LocalReads, Forwarder, FieldSweeper):
+    for part in (Views, StallRecords, Receiver, LocalReads, Misses, Forwarder, FieldSweeper):
         context.parts[part] = part(context)
 
 

@@ -3,7 +3,8 @@
 A command takes one of three paths:
 
     a read of a locally cached key  gets its reply at once, without an asyncio task
-    commands that write keys        run in a batch that is replicated as one log entry, usually without a task
+    commands that write keys        run in a batch that is replicated as one log entry, usually without a task; a
+                                    `GET` of a missing key waits for its ReadIndex round in the same way
     all other commands              run in an asyncio task, which ends when no command is left
 
 While the client does not read its replies, the connection runs no commands.
@@ -27,6 +28,7 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.base.api.errors import refused
 
 from ..client_state.output import HELD_BYTES_MAX, Output
+from ..misses import Misses
 from ..pubsub.channels import Channels
 from ..resp.parser import SINGLE_BYTES_MAX, CommandParser, ProtocolError
 from ..resp.replies import RedisError, encode
@@ -37,7 +39,7 @@ from .abandoned_commands import AbandonedCommandDetector
 from .answering import ClientCommand, Responder
 from .flow_control import FlowControl, command_limits
 from .graceful_close import Finisher
-from .local_hits import LocalHits, known_reads, read_of, remember
+from .local_hits import LocalHits, Read, known_reads, read_of, remember
 from .memory_budget import FREE_BYTES
 from .turn import BYTES_PER_TURN, COMMANDS_PER_TURN, Turn
 
@@ -155,6 +157,7 @@ class RedisConnection(asyncio.Protocol):
                 self._finisher.on_late_input(data)
             return
         words: Arguments | None = None
+        read: Read | None = None
         if self._is_fast_path_open and self.output.drained is None and len(data) <= SINGLE_BYTES_MAX:
             read = known_reads.get(data)
             if read is None or read.database != session.database:
@@ -170,7 +173,8 @@ class RedisConnection(asyncio.Protocol):
             transport.abort()
             return
         if words is not None:
-            self._start(session, transport, words)
+            if read is None or not self._start_miss(session, transport, read):
+                self._start(session, transport, words)
             return
         self._parser.feed(data)
         if not self._is_serving:
@@ -325,9 +329,19 @@ class RedisConnection(asyncio.Protocol):
         self._is_serving = True
         batch, following = self._collect_batch(session, arguments)
         if batch and following is None and not (self.output.drained or self._broken or self._channels.counted):
-            self._run_batch(session, transport, batch)
+            self._await_batch(session, transport, batch, session.submit_batch(batch))
         else:
             self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
+
+    def _start_miss(self, session: Session, transport: asyncio.Transport, read: Read) -> bool:
+        """Starts the only buffered command if it is a `GET` of a key that seems to be missing."""
+        if read.command.name != "get" or self._channels.counted:
+            return False
+        answered = session.call.context.parts[Misses].submit(session.call, read.words[1], read.name)
+        if answered is not None:
+            self._is_serving = True
+            self._await_batch(session, transport, [(read.command, read.words)], answered)
+        return answered is not None
 
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
         """Resumes reading or closes the connection, after all commands have their replies."""
@@ -379,8 +393,11 @@ class RedisConnection(asyncio.Protocol):
             following = self._next()
         return batch, following
 
-    def _run_batch(self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand]) -> None:
-        """Runs the commands in a batch, without a task. Used when no other command is buffered."""
+    def _await_batch(
+        self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand],
+        outcomes: asyncio.Future[list[Any]],
+    ) -> None:  # fmt: skip
+        """Replies to a submitted batch when it has run, without a task. Used when no other command is buffered."""
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
             rest = self._responder.reply_all(batch, answered.result(), began)
@@ -393,7 +410,7 @@ class RedisConnection(asyncio.Protocol):
                 self._end(session, transport)
 
         began = perf_counter()
-        session.submit_batch(batch).add_done_callback(on_answered)
+        outcomes.add_done_callback(on_answered)
 
     async def _serve(
         self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand], following: Arguments | None
