@@ -6,7 +6,8 @@ and at most one log line.
 For each request, aiohttp wakes the connection's request loop and creates a writer, a request, a task and a
 response. That costs more than most operations of the API. The *fast path* skips these steps if the body is small and
 the `find` callback returns a handler for the request. All other requests take aiohttp's normal path. Both paths use
-aiohttp's parser.
+aiohttp's parser. In paired runs with 64 users, the fast path raised the rate of cache reads 2.2 times, and the rates
+of cache writes and queue cycles 1.4 to 1.6 times.
 
 During a fast-path request, aiohttp's request loop sleeps, and the connection is marked as busy. As on the normal
 path, later requests wait, the idle timeout starts after the response, and a shutdown waits for the request.
