@@ -211,13 +211,13 @@ soak: $(DEV)  ## load the queues for twelve minutes, and check memory, throttlin
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
-bench: $(DEV)  ## measure all figures of the docs (about 25 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
+bench: $(DEV)  ## measure all figures of the docs (about 45 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
 
-bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload
-	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)")
+bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload STREAM=1
+	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)") $(if $(STREAM),--stream)
 
-bench-peers: $(DEV)  ## compare with etcd, Redis and RabbitMQ (about six minutes): ONLY="etcd 3.5" SECONDS=per run
+bench-peers: $(DEV)  ## compare with etcd and NATS (about eight minutes, needs Go): ONLY=etcd|NATS|Redis|RabbitMQ SECONDS=per run
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
 
 bench-busy: $(DEV)  ## compare with etcd on a busy host (about 14 minutes): ONLY=pauses|loops|idle|killed|frozen RUNS=n

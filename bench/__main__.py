@@ -1,4 +1,4 @@
-"""Measures every figure of the docs. This takes about 25 minutes on two processors, which must have no other work.
+"""Measures every figure of the docs. This takes about 45 minutes on two processors, which must have no other work.
 
     python -m bench [--only dataset] [--seconds 1] [--rounds 5] [--quick]     (`make bench`)
 
@@ -18,14 +18,17 @@ from bench.program import run_program
 from bench.report.tables import scenario_table
 from bench.results import MEASURED, Effort, Section, new_section, read_results, write_results
 from bench.scenarios import SCENARIOS, Scenario
-from bench.sections import dataset, failover, load, memory, redis
+from bench.sections import dataset, failover, load, memory, redis, scaling
 
 SECTIONS: Mapping[str, Callable[[Section], None]] = {
+    "peers": load.measure_peers, "sustained": load.measure_sustained, "scaling": scaling.measure,
     "load": load.measure, "redis": redis.measure, "failover": failover.measure, "memory": memory.measure,
     "dataset": dataset.measure,
 }  # fmt: skip
 #: Only checks that everything runs.
-QUICK = Effort(rounds=1, restarts=1, seconds=0.2, jobs=100, items=20_000, data_mib=8)
+QUICK = Effort(
+    rounds=1, restarts=1, seconds=0.2, native_seconds=0.5, sustained_seconds=1, jobs=100, items=20_000, data_mib=8
+)
 
 
 def run_sections(sections: Mapping[str, Callable[[Section], None]], effort: Effort, path: Path = MEASURED) -> int:
@@ -37,7 +40,7 @@ def run_sections(sections: Mapping[str, Callable[[Section], None]], effort: Effo
         try:
             measure(section)
         except Exception:
-            # A run takes about 25 minutes, so one failure must not lose the other sections. It sets the exit status.
+            # A whole run is long, so one failure must not lose the other sections. It sets the exit status.
             traceback.print_exc()
             repeat.append(name)
             continue
@@ -62,9 +65,9 @@ def print_scenario(scenario: Scenario, effort: Effort) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__.splitlines()[0])
     parser.add_argument("--only", choices=[*SECTIONS, *SCENARIOS], help="run only this section or scenario")
-    parser.add_argument("--seconds", type=float, help=f"duration of a run [{Effort().seconds}]")
+    parser.add_argument("--seconds", type=float, help="duration of a run, except in the section sustained")
     parser.add_argument("--rounds", type=int, help=f"runs of each figure [{Effort().rounds}]")
-    parser.add_argument("--restarts", type=int, help=f"runs of each failover and restart [{Effort().restarts}]")
+    parser.add_argument("--restarts", type=int, help=f"runs of each slow figure [{Effort().restarts}]")
     parser.add_argument("--data-mib", type=int, help=f"size of the data set [{Effort().data_mib}]")
     parser.add_argument("--quick", action="store_true", help="use tiny runs, to check that all sections work")
     options = vars(parser.parse_args())
@@ -74,9 +77,10 @@ def main() -> int:
         parser.error("all numbers must be above 0")
     # An installed node has its bytecode. Without it, every start would include the compilation.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    scenario = SCENARIOS.get(only)
-    effort = replace(QUICK if is_quick else Effort(rounds=scenario.rounds) if scenario else Effort(), **given)
-    if scenario:
+    if "seconds" in given:
+        given["native_seconds"] = given["seconds"]
+    effort = replace(QUICK if is_quick else Effort(), **given)
+    if scenario := SCENARIOS.get(only):
         return print_scenario(scenario, effort)
     return run_sections({name: measure for name, measure in SECTIONS.items() if only in (None, name)}, effort)
 

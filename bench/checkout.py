@@ -15,7 +15,7 @@ def programs(checkout: Path) -> Path:
     """Returns the folder with `python` and `mufakat` for `checkout`. Run them with
     PYTHONPATH=`code_path(checkout)`."""
     own = checkout / ".venv" / "bin"
-    return own if own.exists() else Path(sys.executable).parent
+    return own if checkout != HERE and own.exists() else Path(sys.executable).parent
 
 
 def code_path(checkout: Path) -> str:
@@ -41,7 +41,8 @@ def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
         has_other_layout = not (_BASE / _PACKAGES).is_file()
         if python or has_other_layout or (_BASE / _PACKAGES).read_bytes() != (HERE / _PACKAGES).read_bytes():
             chosen = (f"PYTHON={python}",) if python else ()
-            subprocess.run(("make", "-C", str(_BASE), *chosen, ".venv/.installed-dev"), check=True)
+            stamp = ".venv/.installed-run" if python and not has_other_layout else ".venv/.installed-dev"
+            subprocess.run(("make", "-C", str(_BASE), *chosen, stamp), check=True)
         yield _BASE
     finally:
         subprocess.run(remove, check=True)

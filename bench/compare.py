@@ -1,6 +1,7 @@
 """Compares the performance of this checkout with another commit, using paired measurements.
 
     python -m bench.compare COMMIT [--only write] [--rounds 9] [--seconds 1]     (`make bench-compare BASE=commit`)
+    python -m bench.compare COMMIT --stream                                      uses the loads of `make bench-peers`
     python -m bench.compare HEAD --python /usr/bin/python3.11                    compares two Python versions
 
 Both three-node clusters run on this host and receive the same load alternately. The order is reversed every round.
@@ -19,7 +20,7 @@ from bench.checkout import temporary_worktree
 from bench.formats import spread
 from bench.measure import alternate
 from bench.program import run_program
-from bench.scenarios import PEER_USERS, Case
+from bench.scenarios import PEER_USERS, WANTED, Case
 from bench.systems.mufakat import GROUPS, Mufakat
 from bench.users import Address
 from mufakat_server.common.system.runtime import run
@@ -47,20 +48,20 @@ def is_worse(costs: Sequence[float]) -> bool:
 
 
 async def compare(
-    ours: Sequence[Address], others: Sequence[Address], works: Sequence[str], rounds: int, seconds: float
+    ours: Sequence[Address], others: Sequence[Address], cases: Sequence[Case], rounds: int, seconds: float
 ) -> int:
     """Prints the comparison. Returns the exit status, which is 1 if there is a regression."""
     is_any_worse = False
-    print(f"{'':12} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
-    for work, users in product(works, PEER_USERS):
-        case = Case(work=work, users=users)
+    print(f"{'':14} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
+    for case in cases:
         pairs = await alternate((Mufakat(), ours), (Mufakat(), others), case, rounds, seconds)
         rate = statistics.median(our.per_second for our, _ in pairs)
         rates = [our.per_second / other.per_second for our, other in pairs]
         times = [our.p50 / other.p50 for our, other in pairs]
         costs = [our.processor_us / other.processor_us for our, other in pairs]
         is_any_worse |= is_worse(costs) or is_worse([1 / each for each in rates])
-        print(f"{work:12} {users:5} {rate:10,.0f}   {shown(rates):22} {shown(times):22} {shown(costs)}", flush=True)
+        load = f"{case.work:14} {case.users:5}"
+        print(f"{load} {rate:10,.0f}   {shown(rates):22} {shown(times):22} {shown(costs)}", flush=True)
     print("* statistically significant")
     return int(is_any_worse)
 
@@ -69,17 +70,21 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.compare", description=__doc__.splitlines()[0])
     parser.add_argument("commit", help="a git revision, such as HEAD~1")
     parser.add_argument("--only", choices=list(GROUPS), help="measure only this operation")
+    parser.add_argument("--stream", action="store_true", help="use the stream instead of HTTP; needs Go")
     parser.add_argument("--python", default="", help="Python interpreter for the nodes of the other commit")
     parser.add_argument("--rounds", type=int, default=9, help="the sign test needs at least 6 rounds")
     parser.add_argument("--seconds", type=float, default=1.0)
     options = parser.parse_args()
-    works = [options.only] if options.only else list(GROUPS)
+    by_http = [Case(work=work, users=users) for work, users in product(Mufakat.works, PEER_USERS)]
+    cases = [case for case in (WANTED if options.stream else by_http) if options.only in (None, case.work)]
+    if not cases:
+        parser.error(f"{options.only} is measured only {'without' if options.stream else 'with'} --stream")
     with (
         temporary_worktree(options.commit, options.python) as base,
         Mufakat(base).running(3) as others,
         Mufakat().running(3) as ours,
     ):
-        return run(compare(ours, others, works, options.rounds, options.seconds))
+        return run(compare(ours, others, cases, options.rounds, options.seconds))
 
 
 if __name__ == "__main__":

@@ -5,7 +5,10 @@ Times are in seconds unless the field name has a unit.
 
 import os
 import platform
+import re
 import subprocess
+import sys
+import sysconfig
 import tempfile
 import time
 from dataclasses import dataclass, field
@@ -36,11 +39,15 @@ class Point:
     per_second: float
     p50: float
     p99: float
+    #: The longest latency. Only `bench.native` reports it.
+    slowest: float = 0.0
     failures: int = 0
     #: CPU microseconds per operation over all processes that serve clients, or 0 if unknown.
     processor_us: float = 0.0
     #: The part of `processor_us` used by the node that was leader at the start of the measurement.
     leader_us: float = 0.0
+    #: The snapshots that one Mufakat node took, if `bench.native` generated the load.
+    snapshots: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +58,7 @@ class Machine:
     model: str
     memory_bytes: int
     kernel: str
+    #: The version and the build, which can change the rates by a fifth.
     python: str
     #: Median time to fsync 4 KiB in the temporary folder, which also holds the nodes' data.
     fsync_us: float
@@ -66,6 +74,10 @@ class Effort:
     restarts: int = 3
     #: Duration of a run with constant load.
     seconds: float = 1.0
+    #: The same with `bench.native`.
+    native_seconds: float = 3.0
+    #: Duration of a run that must include snapshots.
+    sustained_seconds: float = 25.0
     #: BullMQ jobs per run.
     jobs: int = 3_000
     #: Locks, messages, keys or elements whose memory is measured.
@@ -87,6 +99,9 @@ class Section:
     samples: Samples = field(default_factory=dict)
     #: The errors because of which runs are missing.
     problems: list[str] = field(default_factory=list)
+
+    def runs_of(self, case: Case) -> list[Point]:
+        return [point for point in self.points if point.case == case]
 
     def add(self, row: str, column: str, *values: float) -> None:
         self.samples.setdefault(row, {}).setdefault(column, []).extend(values)
@@ -126,9 +141,18 @@ def _this_machine() -> Machine:
         model=_processor_model(),
         memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         kernel=platform.release(),
-        python=platform.python_version(),
+        python=_python_build(),
         fsync_us=_fsync_us(),
     )
+
+
+def _python_build() -> str:
+    maker = re.search(r"packaged by ([^|]+?) \|", sys.version)
+    is_debian = Path(sys.base_prefix) == Path("/usr") and Path("/etc/debian_version").exists()
+    # Debian optimizes its build without this option.
+    is_optimized = is_debian or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    origin = f" of {maker[1]}" if maker else " of Debian" if is_debian else ""
+    return f"{platform.python_version()}{origin}, {'with' if is_optimized else 'without'} profile-guided optimization"
 
 
 def _processor_model() -> str:

@@ -1,19 +1,19 @@
-"""Defines the loads that the load generator measures.
+"""Defines the loads that the benchmarks measure.
 
 A scenario is a question and the cases that answer it. It has every combination of the field values that it lists.
 Other fields keep the defaults of `Case`. Scenarios may share a case, which is then measured only once.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 from typing import Any
 
-from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, WRITE
+from bench.systems import CONTENDED_LOCK, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, SEND, WRITE
 
 OURS = "Mufakat"
-ETCD, REDIS, REPLICATED_REDIS, RABBITMQ = PEERS = (
-    "etcd 3.5", "Redis 7.0 alone", "Redis 7.0 with replicas", "RabbitMQ 3.10",
-)  # fmt: skip
+#: `bench/native/go.mod` pins these versions.
+ETCD, NATS = NATIVE_PEERS = ("etcd 3.7", "NATS 2.15")
+REDIS, REPLICATED_REDIS, RABBITMQ = OTHER_PEERS = ("Redis 7.0 alone", "Redis 7.0 with replicas", "RabbitMQ 3.10")
 #: The numbers of users with which two systems or two commits are compared.
 PEER_USERS = (1, 64)
 USERS = (1, 8, 64, 512)
@@ -28,46 +28,73 @@ class Case:
     #: The operation, as defined in `bench.systems`.
     work: str
     system: str = OURS
+    #: The nodes of each Raft group.
     nodes: int = 3
-    #: The protocol of Mufakat: "http" or "stream".
-    way: str = "http"
-    #: The nodes that receive requests: "all", or only the "leader". The first user always asks the leader.
-    spread: str = "all"
-    #: Number of connections, or of concurrent requests if the protocol is "stream".
+    #: True if each service has its own nodes.
+    is_separated: bool = False
+    #: True if `bench.native` generates the load, which uses Mufakat's stream. Otherwise `bench.users` does, by HTTP.
+    is_native: bool = False
+    #: Number of concurrent operations.
     users: int = 64
     value_bytes: int = 100
-    #: Number of preloaded keys, messages or locks.
-    state: int = 0
+    #: Operations per second, or 0 for as many as possible. Only `bench.native` keeps a rate.
+    rate: int = 0
 
 
 class Scenario:
     """A set of cases. `values` lists the values for each field of `Case`; the last field varies fastest."""
 
-    def __init__(self, question: str, *, rounds: int = 5, **values: tuple[Any, ...]) -> None:
+    def __init__(self, question: str, **values: tuple[Any, ...]) -> None:
         self.question = question
-        self.rounds = rounds
         self.values = values
         self.cases = [Case(**dict(zip(values, each, strict=True))) for each in product(*values.values())]
 
 
 def beside(*peers: str) -> Scenario:
-    return Scenario("How fast are other systems?", work=WORKS, users=PEER_USERS, system=(OURS, *peers))
+    return Scenario("How fast are Redis and RabbitMQ?", work=WORKS, users=PEER_USERS, system=(OURS, *peers))
 
 
-#: The scenarios of docs/performance.md.
-REPORTED = {
-    "users": Scenario("How do throughput and latency grow with the users?", work=WORKS, users=USERS),
-    "nodes": Scenario("What do more nodes cost?", work=SINGLE_WORKS, nodes=(1, 3, 5)),
-    "way": Scenario("What does the stream save?", work=SINGLE_WORKS, users=USERS[-1:], way=("http", "stream")),
-    "value size": Scenario("What do larger values cost?", work=(WRITE, READ), value_bytes=(100, 64_000)),
-    "peers": beside(*PEERS),
-}
+#: The scenarios of the section `load`.
 SCENARIOS = {
-    **REPORTED,
-    "spread": Scenario("Does it matter which node a client asks?", work=SINGLE_WORKS, spread=("leader", "all")),
-    # Each round would preload the data again, which takes minutes.
-    "state": Scenario(
-        "Do stored locks, keys and messages slow a cluster down?", rounds=1,
-        work=(LOCK_CYCLE, WRITE, QUEUE_CYCLE), state=(1_000, 10_000, 100_000, 1_000_000),
-    ),
+    "users": Scenario("How do throughput and latency grow with the users?", work=WORKS, users=USERS),
+    "value size": Scenario("What do larger values cost?", work=(WRITE, READ), value_bytes=(100, 64_000)),
+    "others": beside(*OTHER_PEERS),
+}
+
+
+def _native(work: str, users: int, **fields: int) -> Case:
+    return Case(work=work, users=users, is_native=True, **fields)
+
+
+#: The main comparison: a load -> our wanted rate, divided by the rate of the peer.
+WANTED = {
+    _native(WRITE, 1): 1.1, _native(WRITE, 8): 1.1, _native(WRITE, 256): 1.6, _native(READ, 64): 3.2,
+    _native(LOCK_CYCLE, 1): 1.0, _native(LOCK_CYCLE, 64): 1.4, _native(CONTENDED_LOCK, 16): 1.9,
+    _native(SEND, 1): 1.0, _native(SEND, 256): 0.8, _native(QUEUE_CYCLE, 64): 1.0,
 }  # fmt: skip
+#: Loads that all systems can sustain. The users only limit the operations that are in progress.
+FIXED_RATES = [
+    _native(WRITE, 256, rate=1_000), _native(LOCK_CYCLE, 256, rate=500), _native(SEND, 256, rate=1_000),
+    _native(QUEUE_CYCLE, 256, rate=200),
+]  # fmt: skip
+#: With these values, a long run fills the log several times.
+SUSTAINED = [_native(WRITE, 256, value_bytes=1_000), _native(QUEUE_CYCLE, 256, value_bytes=1_000)]
+
+
+def of_peer(case: Case) -> Case:
+    """Returns the same load for etcd or NATS, whichever has the operation."""
+    return replace(case, system=NATS if case.work in (SEND, QUEUE_CYCLE) else ETCD)
+
+
+#: In the section `scaling`, a third of the users each write to the cache, take locks and send messages.
+ALL_SERVICES = "all services"
+#: The processors that each node may use in that section. Nine nodes and their load then fit on two processors.
+CPU_QUOTA = 0.15
+SCALING_WORKS = (READ, WRITE, ALL_SERVICES)
+SCALING_USERS = (10, 100, 1_000)
+SCALING_SETUPS = {"1 node": (1, False), "3 nodes": (3, False), "5 nodes": (5, False), "9 nodes, separated": (3, True)}
+
+
+def scaling_case(setup: str, work: str, users: int) -> Case:
+    nodes, is_separated = SCALING_SETUPS[setup]
+    return Case(work=work, users=users, nodes=nodes, is_separated=is_separated, is_native=True)

@@ -13,7 +13,7 @@ from urllib.request import Request, urlopen
 from bench.cpu_time import listeners
 from bench.nodes import Nodes
 from bench.scenarios import OURS
-from bench.systems.etcd import Etcd
+from bench.systems.etcd import Etcd, leads, status_of
 from bench.systems.mufakat import free_addresses
 from bench.users import Address
 
@@ -89,11 +89,10 @@ class EtcdCluster(Cluster):
         return b'{"key":"%b","value":"%b"}' % (b64encode(key), b64encode(value))
 
     def terms(self) -> int:
-        return max(int(_ask(address, "/v3/maintenance/status", b"{}")["raftTerm"]) for address in self.addresses)
+        return max(int(status_of(address)["raftTerm"]) for address in self.addresses)
 
     def leads(self, address: Address) -> bool:
-        status = _ask(address, "/v3/maintenance/status", b"{}")
-        return bool(status.get("leader") == status["header"]["member_id"])
+        return leads(address)
 
 
 @contextmanager

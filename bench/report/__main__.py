@@ -15,10 +15,7 @@ from bench.results import MEASURED, PUBLISHED, Effort, Results, read_results, wr
 
 def check_one_host(results: Results) -> None:
     """Raises ValueError if the sections come from different hosts, because the docs name only one."""
-    hosts = {
-        name: f"{each.machine.processors} x {each.machine.model}, Python {each.machine.python}"
-        for name, each in results.items()
-    }
+    hosts = {name: f"{each.machine.processors} x {each.machine.model}" for name, each in results.items()}
     if len(set(hosts.values())) > 1:
         listed = "".join(f"\n  {name}: {host}" for name, host in hosts.items())
         raise ValueError(f"The sections come from different hosts. Run `make bench` for all of them.{listed}")

@@ -5,7 +5,6 @@
 """
 
 import re
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from statistics import median
 from textwrap import fill
@@ -13,8 +12,26 @@ from textwrap import fill
 from bench.checkout import HERE
 from bench.costs.elements import ADDS, FEW, row_name
 from bench.formats import number, table, with_range
+from bench.report.peers import fixed_rate_table, milliseconds, rates, ratio, ratio_table, sustained_table
 from bench.results import Point, Results, Samples
-from bench.scenarios import OURS, PEERS, REDIS, SINGLE_WORKS, USERS, WORKS, Case, Scenario
+from bench.scenarios import (
+    ETCD,
+    NATS,
+    OTHER_PEERS,
+    OURS,
+    REDIS,
+    SCALING_SETUPS,
+    SCALING_USERS,
+    SCALING_WORKS,
+    SINGLE_WORKS,
+    USERS,
+    WANTED,
+    WORKS,
+    Case,
+    Scenario,
+    of_peer,
+    scaling_case,
+)
 from bench.sections import dataset
 from bench.systems import LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
 
@@ -22,7 +39,7 @@ PAGES = (HERE / "README.md", HERE / "docs" / "performance.md", HERE / "docs" / "
 
 BLOCK = re.compile(r"<!-- measured: (?P<name>[a-z ]+) -->.*?<!-- end of (?P=name) -->", re.DOTALL)
 #: Headings for the fields of a case whose names are not clear enough.
-_HEADINGS = {"spread": "nodes asked", "way": "protocol", "value_bytes": "bytes of a value", "state": "already stored"}
+_HEADINGS = {"value_bytes": "bytes of a value"}
 
 
 def filled_in(page: str, results: Results) -> str:
@@ -31,18 +48,8 @@ def filled_in(page: str, results: Results) -> str:
     return BLOCK.sub(lambda found: marked.format(found["name"], BLOCKS[found["name"]](results)), page)
 
 
-def runs_of(results: Results, case: Case) -> list[Point]:
-    return [point for point in results["load"].points if point.case == case]
-
-
-def rates(runs: Sequence[Point]) -> str:
-    """Formats the operations per second. Failed operations must not go unnoticed, so they are added."""
-    failures = sum(run.failures for run in runs)
-    return with_range([run.per_second for run in runs]) + (f", {failures:,} failed" if failures else "")
-
-
 def latencies(runs: Sequence[Point]) -> str:
-    return with_range([1000 * run.p50 for run in runs], digits=2)
+    return milliseconds(runs, lambda run: run.p50)
 
 
 def scenario_table(scenario: Scenario, points: Iterable[Point]) -> str:
@@ -65,27 +72,50 @@ def _paragraph(text: str) -> str:
 
 
 def _headline(results: Results) -> str:
+    peers = results["peers"]
+
     def per_second(work: str) -> str:
-        return number(median(run.per_second for run in runs_of(results, Case(work=work, users=USERS[-1]))), 2)
+        case = max((case for case in WANTED if case.work == work), key=lambda case: case.users)
+        return number(median(run.per_second for run in peers.runs_of(case)), 2)
+
+    def ratios(peer: str) -> str:
+        found = [ratio(peers, case) for case in WANTED if of_peer(case).system == peer]
+        if None in found:
+            raise ValueError(f"The runs of {peer} are missing. Run `make bench ONLY=peers`.")
+        return f"{min(found):.1f} to {max(found):.1f}"
 
     return _paragraph(
-        f"With {USERS[-1]} HTTP clients, three nodes handle about {per_second(WRITE)} cache writes, "
-        f"{per_second(READ)} cache reads, {per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} acknowledged "
-        f"messages per second. Nodes and clients shared {results['load'].machine.processors} processors "
+        f"Three nodes and their clients on {peers.machine.processors} processors handle about {per_second(WRITE)} "
+        f"cache writes, {per_second(READ)} cache reads, {per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} "
+        f"acknowledged messages per second over the stream. Depending on the load, Mufakat reaches {ratios(ETCD)} "
+        f"times the rate of etcd, and {ratios(NATS)} times that of NATS JetStream "
         "([performance](docs/performance.md))."
     )
 
 
 def _host(results: Results) -> str:
-    load = results["load"]
-    machine, counts = load.machine, Counter(point.case for point in load.points).values()
-    runs = " to ".join(map(str, sorted({min(counts), max(counts)})))
+    peers = results["peers"]
+    machine, effort = peers.machine, peers.effort
+    # The sizing page shows these two sections, and names their Python.
+    pythons = {each.machine.python for name, each in results.items() if name not in ("dataset", "memory")}
     return _paragraph(
-        f"`make bench` measured these figures on {load.date[:10]}. All servers and their clients shared one machine "
-        f"with {machine.processors} processors ({machine.model}, Linux {machine.kernel.partition('-')[0]}, Python "
-        f"{machine.python}), where an fsync of 4 KiB takes {number(machine.fsync_us / 1000, 2)} ms. A cell has the "
-        f"median and the range of alternating runs, by default {runs} runs of {load.effort.seconds:g} s."
+        f"`make bench` measured these figures on {peers.date[:10]}. All servers and their clients shared one machine "
+        f"with {machine.processors} processors ({machine.model}, Linux {machine.kernel.partition('-')[0]}), where an "
+        f"fsync of 4 KiB takes {number(machine.fsync_us / 1000, 2)} ms. The nodes ran on Python "
+        f"{' or '.join(sorted(pythons))}. A cell has the median and the range of alternating runs. Unless a table "
+        f"says otherwise, these are {effort.rounds} runs of {effort.native_seconds:g} s with the Go generator, "
+        f"and of {results['load'].effort.seconds:g} s with other generators."
     )
+
+
+def _scaling(results: Results) -> str:
+    section, users = results["scaling"], SCALING_USERS[-1]
+    rows = (
+        [setup, *(rates(section.runs_of(scaling_case(setup, work, users))) for work in SCALING_WORKS)]
+        for setup in SCALING_SETUPS
+    )
+    runs = f"{section.effort.restarts} runs of {2 * section.effort.native_seconds:g} s"
+    return table([f"{users:,} users ({runs})", *SCALING_WORKS], rows)
 
 
 def _by_work(
@@ -93,34 +123,25 @@ def _by_work(
     cell: Callable[[Sequence[Point]], str] = rates,
 ) -> str:  # fmt: skip
     """Returns a column for each operation. `rows` has the fields of `Case` that differ from the defaults."""
+    runs_of = results["load"].runs_of
     return table(
         [heading, *works],
-        ([name, *(cell(runs_of(results, Case(work=work, **row))) for work in works)] for name, row in rows.items()),
+        ([name, *(cell(runs_of(Case(work=work, **row))) for work in works)] for name, row in rows.items()),
     )
 
 
 def _users(results: Results) -> str:
-    return _by_work(results, "users", {str(users): {"users": users} for users in USERS})
+    rows = {str(users): {"users": users} for users in USERS}
+    return _by_work(results, "users", {**rows, f"{Case.users}, values of 64 kB": {"value_bytes": 64_000}})
 
 
-def _peers(results: Results) -> str:
-    return _by_work(results, "system", {name: {"system": name} for name in (OURS, *PEERS)})
+def _others(results: Results) -> str:
+    return _by_work(results, "system", {name: {"system": name} for name in (OURS, *OTHER_PEERS)})
 
 
-def _peer_latency(results: Results) -> str:
-    rows = {name: {"system": name, "users": 1} for name in (OURS, *PEERS)}
+def _other_latency(results: Results) -> str:
+    rows = {name: {"system": name, "users": 1} for name in (OURS, *OTHER_PEERS)}
     return _by_work(results, "system", rows, SINGLE_WORKS, latencies)
-
-
-def _variants(results: Results) -> str:
-    rows: dict[str, dict[str, object]] = {
-        "one node": {"nodes": 1},
-        "three nodes": {},
-        "five nodes": {"nodes": 5},
-        "values of 64 kB": {"value_bytes": 64_000},
-        f"stream, {USERS[-1]} users": {"way": "stream", "users": USERS[-1]},
-    }
-    return _by_work(results, "setup", rows, SINGLE_WORKS)
 
 
 def _samples(heading: str, samples: Samples) -> str:
@@ -148,7 +169,7 @@ def _dataset(results: Results) -> str:
 
     text = (
         f"Three cache nodes received {size_mib:,} MiB of values ({keys:,} keys with {dataset.VALUE_BYTES:,} bytes "
-        f"each) in {with_range(section.samples[dataset.LOAD][OURS])} s."
+        f"each) in {with_range(section.samples[dataset.LOAD][OURS])} s. They ran on Python {section.machine.python}."
     )
     rows = [
         row("usage of `bytes_max`", dataset.COUNTED),
@@ -183,18 +204,18 @@ def _items(results: Results) -> str:
 
     text = (
         f"In addition to its names and its value, a lock needs {size('lock')} bytes, a message {size('queue')} and a "
-        f"cache key {size('cache')}. A Redis element of 14 bytes needs these bytes in total (in parentheses: in "
-        "Redis itself):"
+        f"cache key {size('cache')}, on Python {section.machine.python}. A Redis element of 14 bytes needs these "
+        "bytes in total (in parentheses: in Redis itself):"
     )
     head = ["elements per key", *(f"`{add.split()[0]}`" for add in ADDS)]
     return f"{_paragraph(text)}\n\n{table(head, ([f'{each:,}', *cells(each)] for each in (FEW, items)))}"
 
 
 def _cpu(results: Results) -> str:
-    few, many = USERS[1], USERS[-1]
+    few, many, runs_of = USERS[1], USERS[-1], results["load"].runs_of
 
     def row(work: str) -> list[str]:
-        leader_us = [[run.leader_us for run in runs_of(results, Case(work=work, users=each))] for each in (few, many)]
+        leader_us = [[run.leader_us for run in runs_of(Case(work=work, users=each))] for each in (few, many)]
         return [work, *map(with_range, leader_us), number(1e6 / median(leader_us[-1]), 2)]
 
     head = ["operation", f"µs, {few} users", f"µs, {many} users", "derived limit per second"]
@@ -203,7 +224,10 @@ def _cpu(results: Results) -> str:
 
 #: The name in a marker -> the function that generates the block.
 BLOCKS: Mapping[str, Callable[[Results], str]] = {
-    "headline": _headline, "host": _host, "users": _users, "variants": _variants, "peers": _peers,
-    "peer latency": _peer_latency, "redis": _redis, "failover": _failover, "dataset": _dataset,
+    "headline": _headline, "host": _host, "scaling": _scaling, "users": _users, "others": _others,
+    "peers": lambda results: ratio_table(results["peers"]),
+    "fixed rate": lambda results: fixed_rate_table(results["peers"]),
+    "sustained": lambda results: sustained_table(results["sustained"]),
+    "other latency": _other_latency, "redis": _redis, "failover": _failover, "dataset": _dataset,
     "recovery": _recovery, "items": _items, "cpu": _cpu,
 }  # fmt: skip

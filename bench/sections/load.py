@@ -1,20 +1,20 @@
-"""Measures throughput, latency and CPU time with the load generator, for Mufakat and for the other systems.
+"""Measures throughput, latency and CPU time, for Mufakat and for the other systems.
 
 In each round, the systems run one after another, each as a new cluster that has the host to itself. The order is
 reversed every round, so a drift of the host affects all systems.
 """
 
-from collections.abc import AsyncIterator, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Sequence
 from subprocess import SubprocessError
+from typing import cast
 
-from bench.fill import fill
 from bench.measure import measure as measure_case
-from bench.results import Point, Section
-from bench.scenarios import REPORTED, Case
-from bench.systems import QUEUE_BATCH, System
+from bench.results import Section
+from bench.scenarios import FIXED_RATES, SCENARIOS, SUSTAINED, WANTED, Case, of_peer
+from bench.systems import QUEUE_BATCH, SEND, Adapter, System
 from bench.systems.etcd import Etcd
 from bench.systems.mufakat import Mufakat
+from bench.systems.nats import Nats
 from bench.systems.programs import Missing
 from bench.systems.rabbitmq import RabbitMQ
 from bench.systems.redis import Redis
@@ -22,48 +22,57 @@ from bench.users import Refused
 from mufakat_server.common.system.runtime import run
 
 SYSTEMS: dict[str, System] = {
-    each.name: each for each in (Mufakat(), Etcd(), Redis(replicated=False), Redis(replicated=True), RabbitMQ())
+    each.name: each
+    for each in (Mufakat(), Etcd(), Nats(), Redis(replicated=False), Redis(replicated=True), RabbitMQ())
 }
 #: The errors of a system that does not start or stops working.
 FAILURES = (Missing, Refused, OSError, SubprocessError)
-CASES = [case for scenario in REPORTED.values() for case in scenario.cases]
+CASES = [case for scenario in SCENARIOS.values() for case in scenario.cases]
+
+
+def with_peers(cases: Iterable[Case]) -> list[Case]:
+    return [each for case in cases for each in (case, of_peer(case))]
 
 
 def by_cluster(cases: Iterable[Case]) -> list[list[Case]]:
     """Groups the cases that can share a cluster. Omits duplicates, and operations that a system does not have."""
-    clusters: dict[object, list[Case]] = {}
+    clusters: dict[str, list[Case]] = {}
     for case in dict.fromkeys(cases):
-        if case.work in SYSTEMS[case.system].works:
-            # Preloaded data must not slow other operations.
-            clusters.setdefault((case.system, case.nodes, case.state and case.work), []).append(case)
-    # Large values and batches leave much data behind, so they run last.
-    return [sorted(each, key=lambda case: (case.work == QUEUE_BATCH, case.value_bytes)) for each in clusters.values()]
+        if case.is_native or case.work in cast(Adapter, SYSTEMS[case.system]).works:
+            clusters.setdefault(case.system, []).append(case)
+
+    def data_left(case: Case) -> tuple[bool, int]:
+        return case.work in (SEND, QUEUE_BATCH) and not case.rate, case.value_bytes
+
+    # The cases that leave much data behind run last.
+    return [sorted(each, key=data_left) for each in clusters.values()]
 
 
 def measure(section: Section, cases: Sequence[Case] = CASES) -> None:
+    run(_measure(section, cases, section.effort.rounds, section.effort.seconds))
+
+
+def measure_peers(section: Section, cases: Iterable[Case] = (*WANTED, *FIXED_RATES)) -> None:
+    run(_measure(section, with_peers(cases), section.effort.rounds, section.effort.native_seconds))
+
+
+def measure_sustained(section: Section) -> None:
+    run(_measure(section, with_peers(SUSTAINED), section.effort.restarts, section.effort.sustained_seconds))
+
+
+async def _measure(section: Section, all_cases: Iterable[Case], rounds: int, seconds: float) -> int:
     """Records a failure of one system as a problem, and continues with the next system."""
-    run(_measure(section, by_cluster(cases)))
-
-
-async def _measure(section: Section, clusters: Sequence[Sequence[Case]]) -> int:
-    rounds = section.effort.rounds
+    clusters = by_cluster(all_cases)
     for number in range(rounds):
         for cases in reversed(clusters) if number % 2 else clusters:
-            title = f"round {number + 1} of {rounds}: {cases[0].system}, cluster of {cases[0].nodes}"
+            system = SYSTEMS[cases[0].system]
+            title = f"round {number + 1} of {rounds}: {system.name}"
             print(f"  {title}, {len(cases)} cases", flush=True)
             try:
-                async for point in _points(cases, section.effort.seconds):
-                    section.points.append(point)
+                with system.running(cases[0].nodes) as addresses:
+                    for case in cases:
+                        section.points.append(await measure_case(system, addresses, case, seconds))
             except FAILURES as error:
                 section.problems.append(f"{title}: {error}")
                 print(f"  failed: {error}", flush=True)
     return 0
-
-
-async def _points(cases: Sequence[Case], seconds: float) -> AsyncIterator[Point]:
-    system, held = SYSTEMS[cases[0].system], 0
-    with system.running(cases[0].nodes) as addresses:
-        for case in cases:
-            if case.state:
-                held = await fill(addresses, case, held)
-            yield await measure_case(system, addresses, replace(case, state=held), seconds)

@@ -16,7 +16,7 @@ from bench.soak import checks
 from bench.soak.checks import Progress, Verdict
 from bench.soak.clients import LIBRARY_CLIENTS, Library, QueueClient, SqsFifo
 from bench.soak.load import Load
-from bench.systems import QUEUE_PUT
+from bench.systems import SEND
 from bench.systems.mufakat import Mufakat, leader_first
 from bench.users import Address
 
@@ -32,7 +32,7 @@ async def soak(addresses: Sequence[Address], seconds: int, only: str | None) -> 
     urls = ["http://{}:{}".format(*each) for each in addresses]
     async with AsyncExitStack() as stack:
         client, *others = [await stack.enter_async_context(mufakat.connect(urls)) for _ in range(1 + LIBRARY_CLIENTS)]
-        sqs = await stack.enter_async_context(SqsFifo(leader_first(addresses, QUEUE_PUT)[0]))
+        sqs = await stack.enter_async_context(SqsFifo(leader_first(addresses, SEND)[0]))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
         clients: dict[str, QueueClient] = {"library": Library(others, addresses), "sqs": sqs}
         loads = {name: Load(each) for name, each in clients.items() if only in (None, name)}

@@ -1,5 +1,4 @@
-"""Adapters for the systems under test, one module each. Each adapter implements the same operations in its
-protocol."""
+"""The systems under test, one module each. An `Adapter` also implements the operations for the Python generator."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -10,17 +9,19 @@ from bench.users import Address, Place, WireProtocol, Work
 #: Number of keys that reads and writes use.
 KEYS = 100
 
-# Operations that several systems support. Each lock or queue operation uses a new lock or message.
+# Operations that several systems support.
 #: Write one of the `KEYS` keys.
 WRITE = "write"
 #: Read the latest value of one of the `KEYS` keys.
 READ = "read"
 #: Acquire a lock and keep it.
 LOCK_ACQUIRE = "lock acquire"
-#: Acquire and release a lock.
+#: Acquire and release a lock that no other user wants.
 LOCK_CYCLE = "lock cycle"
+#: Wait for the one lock of all users, and release it.
+CONTENDED_LOCK = "contended lock"
 #: Enqueue a message.
-QUEUE_PUT = "queue put"
+SEND = "send"
 #: Enqueue, dequeue and acknowledge a message.
 QUEUE_CYCLE = "queue cycle"
 #: Enqueue a batch of 100 messages, which counts as one operation.
@@ -30,15 +31,20 @@ QUEUE_BATCH = "queue batch"
 Works = Mapping[str, Callable[[bytes, Place], Work]]
 
 
-class System(WireProtocol, Protocol):
+class System(Protocol):
     """A system under test that runs on this host."""
 
     @property
     def name(self) -> str:
         """The name in the report, including the version."""
 
+    def running(self, nodes: int) -> AbstractContextManager[Sequence[Address]]:
+        """Starts the system with no data and stops it on exit. Yields the client addresses. The first is the
+        leader's, if the system has one leader."""
+
+
+class Adapter(System, WireProtocol, Protocol):
+    """A system that `bench.users` can load."""
+
     @property
     def works(self) -> Works: ...
-
-    def running(self, nodes: int) -> AbstractContextManager[Sequence[Address]]:
-        """Starts the system with no data and stops it on exit. Yields the client addresses, with the leader first."""

@@ -1,24 +1,21 @@
-"""Adapter for a local Mufakat cluster that runs the code of any checkout.
-
-Each operation is written once and takes the transport as a parameter, so it works over HTTP and over the stream
-(`bench.systems.stream`).
-"""
+"""Adapter for a local Mufakat cluster that runs the code of any checkout. It uses HTTP."""
 
 import json
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import MappingProxyType
+from typing import Any
 from urllib.request import urlopen
 
 from bench import http
 from bench.checkout import HERE, code_path, programs
 from bench.nodes import Nodes
 from bench.scenarios import OURS
-from bench.systems import KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE
+from bench.systems import CONTENDED_LOCK, KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, SEND, WRITE
 from bench.systems.programs import wait_until
 from bench.users import Address, Refused, Work
 from mufakat_server.common.settings.config import PEER_PORT_OFFSET
@@ -26,65 +23,16 @@ from mufakat_server.services.tools.launcher.processes import is_port_free
 
 #: Range (start, stop, step) in which to search for the first port of a cluster.
 _PORTS = (18_700, 20_700, 10)
+_STATUS_SECONDS_MAX = 30
 
-#: Sends an operation name and a body. Returns the response, which ends with a JSON object.
-Ask = Callable[[str, bytes], Generator[bytes, bytes, bytes]]
-#: Creates an operation from a value and a transport.
-Piece = Callable[[bytes, Ask], Work]
-
-_numbers = count()
-
-
-def write(value: bytes, ask: Ask) -> Work:
-    yield from ask("cache.put", b'{"key":"key-%d","val":"%b"}' % (next(_numbers) % KEYS, value))
-
-
-def read(value: bytes, ask: Ask) -> Work:
-    answer = yield from ask("cache.get", b'{"key":"key-%d"}' % (next(_numbers) % KEYS))
-    if b'"hit":true' not in answer:
-        raise Refused("the key is not there")
-
-
-def lock_acquire(value: bytes, ask: Ask) -> Work:
-    yield from ask("lock.acquire", b'{"key":"kept-%d","client_id":"bench"}' % next(_numbers))
-
-
-def lock_cycle(value: bytes, ask: Ask) -> Work:
-    lock = b'{"key":"lock-%d","client_id":"bench"}' % next(_numbers)
-    yield from ask("lock.acquire", lock)
-    yield from ask("lock.release", lock)
-
-
-def queue_put(value: bytes, ask: Ask) -> Work:
-    yield from ask("queue.push", b'{"queue":"put","payload":"%b"}' % value)
-
-
-def queue_cycle(value: bytes, ask: Ask) -> Work:
-    yield from ask("queue.push", b'{"queue":"cycle","payload":"%b"}' % value)
-    answer = yield from ask("queue.deq", b'{"queue":"cycle"}')
-    taken = json.loads(answer[answer.index(b"{") :])
-    yield from ask("queue.ack", f'{{"msg_id":"{taken["msg_id"]}","receipt":"{taken["receipt"]}"}}'.encode())
-
-
-def queue_batch(value: bytes, ask: Ask, messages: int = 100, queue: bytes = b"batch") -> Work:
-    each = b'{"payload":"%b"}' % value
-    yield from ask("queue.enq_batch", b'{"queue":"%b","messages":[%b]}' % (queue, b",".join([each] * messages)))
-
-
-PIECES: Mapping[str, Piece] = {
-    WRITE: write,
-    READ: read,
-    LOCK_ACQUIRE: lock_acquire,
-    LOCK_CYCLE: lock_cycle,
-    QUEUE_PUT: queue_put,
-    QUEUE_CYCLE: queue_cycle,
-    QUEUE_BATCH: queue_batch,
-}
+ALL_GROUPS = ("lock", "queue", "cache")
 #: The Raft group that handles each operation.
 GROUPS = {
-    WRITE: "cache", READ: "cache", LOCK_ACQUIRE: "lock", LOCK_CYCLE: "lock",
-    QUEUE_PUT: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
+    WRITE: "cache", READ: "cache", LOCK_ACQUIRE: "lock", LOCK_CYCLE: "lock", CONTENDED_LOCK: "lock",
+    SEND: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
 }  # fmt: skip
+
+_numbers = count()
 
 
 def check(answer: bytes) -> bytes:
@@ -94,42 +42,92 @@ def check(answer: bytes) -> bytes:
     return answer
 
 
-def _ask_by_http(address: Address, operation: str, body: bytes) -> Generator[bytes, bytes, bytes]:
-    return check((yield from http.ask(http.post(address, f"/{operation.replace('.', '/')}", body))))
+def _ask(address: Address, path: str, body: bytes) -> Generator[bytes, bytes, bytes]:
+    return check((yield from http.ask(http.post(address, path, body))))
 
 
-def _by_http(piece: Piece, value: bytes, address: Address) -> Work:
-    return piece(value, partial(_ask_by_http, address))
+def _write(value: bytes, address: Address) -> Work:
+    yield from _ask(address, "/cache/put", b'{"key":"key-%d","val":"%b"}' % (next(_numbers) % KEYS, value))
+
+
+def _read(value: bytes, address: Address) -> Work:
+    answer = yield from _ask(address, "/cache/get", b'{"key":"key-%d"}' % (next(_numbers) % KEYS))
+    if b'"hit":true' not in answer:
+        raise Refused("the key is not there")
+
+
+def _lock_acquire(value: bytes, address: Address) -> Work:
+    yield from _ask(address, "/lock/acquire", b'{"key":"kept-%d","client_id":"bench"}' % next(_numbers))
+
+
+def _lock_cycle(value: bytes, address: Address) -> Work:
+    lock = b'{"key":"lock-%d","client_id":"bench"}' % next(_numbers)
+    yield from _ask(address, "/lock/acquire", lock)
+    yield from _ask(address, "/lock/release", lock)
+
+
+def _send(value: bytes, address: Address) -> Work:
+    yield from _ask(address, "/queue/push", b'{"queue":"put","payload":"%b"}' % value)
+
+
+def _queue_cycle(value: bytes, address: Address) -> Work:
+    yield from _ask(address, "/queue/push", b'{"queue":"cycle","payload":"%b"}' % value)
+    answer = yield from _ask(address, "/queue/deq", b'{"queue":"cycle"}')
+    taken = json.loads(answer[answer.index(b"{") :])
+    receipt = f'{{"msg_id":"{taken["msg_id"]}","receipt":"{taken["receipt"]}"}}'
+    yield from _ask(address, "/queue/ack", receipt.encode())
+
+
+def _queue_batch(value: bytes, address: Address) -> Work:
+    messages = b",".join([b'{"payload":"%b"}' % value] * 100)
+    yield from _ask(address, "/queue/enq_batch", b'{"queue":"batch","messages":[%b]}' % messages)
 
 
 class Mufakat:
-    """Implements `System` with the code of `checkout`."""
+    """Implements `Adapter` with the code of `checkout`."""
 
     name = OURS
     answer_length = staticmethod(http.answer_length)
     greet = None
-    works = MappingProxyType({name: partial(_by_http, piece) for name, piece in PIECES.items()})
+    works = MappingProxyType({
+        WRITE: _write, READ: _read, LOCK_ACQUIRE: _lock_acquire, LOCK_CYCLE: _lock_cycle, SEND: _send,
+        QUEUE_CYCLE: _queue_cycle, QUEUE_BATCH: _queue_batch,
+    })  # fmt: skip
 
     def __init__(self, checkout: Path = HERE) -> None:
         self._checkout = checkout
 
     @contextmanager
     def running(self, nodes: int) -> Iterator[tuple[Address, ...]]:
+        with self.started(nodes, ALL_GROUPS) as cluster:
+            yield cluster.addresses
+
+    @contextmanager
+    def started(self, nodes: int, groups: Sequence[str]) -> Iterator[Nodes]:
         addresses, mufakat = free_addresses(nodes), programs(self._checkout) / "mufakat"
+        environ = {"PYTHONPATH": code_path(self._checkout), "MUFAKAT_GROUPS": ",".join(groups)}
         with (
             TemporaryDirectory(prefix="mufakat-bench-") as home,
-            Nodes(Path(home), addresses, mufakat=mufakat, PYTHONPATH=code_path(self._checkout)).running(),
+            Nodes(Path(home), addresses, mufakat=mufakat, **environ).running() as cluster,
         ):
             wait_until(partial(_is_raised, addresses[0]), "the version of the logs")
-            yield addresses
+            yield cluster
+
+
+def _groups_at(address: Address) -> Any:
+    with urlopen("http://{}:{}/status".format(*address), timeout=_STATUS_SECONDS_MAX) as answer:
+        return json.load(answer)["groups"]
 
 
 def _is_raised(address: Address) -> bool:
     """Returns True if every group uses the newest log version of its release. This happens shortly after readiness.
     """
-    with urlopen("http://{}:{}/status".format(*address)) as answer:
-        groups = json.load(answer)["groups"].values()
-    return all(each.get("version") == each.get("known") for each in groups)
+    return all(each.get("version") == each.get("known") for each in _groups_at(address).values())
+
+
+def snapshot_index(address: Address, work: str) -> int:
+    """Returns the log index of this node's latest snapshot of the group that handles `work`."""
+    return int(_groups_at(address)[GROUPS[work]]["snapshot_index"])
 
 
 def free_addresses(nodes: int) -> tuple[Address, ...]:

@@ -99,7 +99,7 @@ def cycle(value: bytes, numbers: Iterator[int]) -> Work:
 
 
 class RabbitMQ:
-    """Implements `System`."""
+    """Implements `Adapter`."""
 
     name = RABBITMQ
     greet = staticmethod(greet)

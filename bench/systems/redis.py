@@ -59,7 +59,7 @@ def ask(*commands: bytes) -> Generator[bytes, bytes, list[bytes]]:
 
 
 class Redis:
-    """Implements `System`. Clients connect only to the primary."""
+    """Implements `Adapter`. Clients connect only to the primary."""
 
     greet = None
     answer_length = staticmethod(answer_length)

@@ -6,13 +6,16 @@ import pytest
 
 from bench.__main__ import QUICK, run_sections
 from bench.formats import with_range
+from bench.native import PACKAGES, SOURCES
+from bench.peers import peers_named
 from bench.report.__main__ import check_one_host
 from bench.report.charts import CHARTS, fingerprint
-from bench.report.tables import BLOCK, BLOCKS, PAGES, filled_in, rates
+from bench.report.peers import rates, ratio_table
+from bench.report.tables import BLOCK, BLOCKS, PAGES, filled_in
 from bench.results import PUBLISHED, Point, read_results
-from bench.scenarios import ETCD, Case
-from bench.sections.load import CASES, by_cluster
-from bench.systems import QUEUE_BATCH, QUEUE_CYCLE, WRITE
+from bench.scenarios import ETCD, FIXED_RATES, NATS, RABBITMQ, REDIS, REPLICATED_REDIS, SUSTAINED, WANTED, Case
+from bench.sections.load import CASES, by_cluster, with_peers
+from bench.systems import QUEUE_BATCH, WRITE
 
 pytestmark = pytest.mark.long
 
@@ -39,21 +42,50 @@ def test_each_block_appears_once():
     assert sorted(BLOCKS) == sorted(shown)
 
 
-def test_the_stored_results_have_enough_runs_of_every_case():
-    load = RESULTS["load"]
-    measured = [point.case for point in load.points]
+@pytest.mark.parametrize(
+    ("name", "cases"),
+    [("load", CASES), ("peers", with_peers([*WANTED, *FIXED_RATES])), ("sustained", with_peers(SUSTAINED))],
+)
+def test_the_stored_results_have_enough_runs_of_every_case(name, cases):
+    assert min(len(RESULTS[name].runs_of(case)) for each in by_cluster(cases) for case in each) >= 3
 
-    counts = {measured.count(case) for cases in by_cluster(CASES) for case in cases}
 
-    assert min(counts) >= min(3, load.effort.rounds)
+def test_every_stored_long_run_includes_a_snapshot():
+    assert min(run.snapshots for case in SUSTAINED for run in RESULTS["sustained"].runs_of(case)) >= 1
 
 
 def test_a_shared_case_is_measured_once_and_batches_come_last():
-    write, batch, of_etcd = Case(work=WRITE), Case(work=QUEUE_BATCH), Case(work=WRITE, system=ETCD)
+    write, batch, of_redis = Case(work=WRITE), Case(work=QUEUE_BATCH), Case(work=WRITE, system=REDIS)
 
-    clusters = by_cluster([batch, write, of_etcd, Case(work=QUEUE_CYCLE, system=ETCD), write])
+    clusters = by_cluster([batch, write, of_redis, Case(work=QUEUE_BATCH, system=REDIS), write])
 
-    assert [[write, batch], [of_etcd]] == clusters
+    assert [[write, batch], [of_redis]] == clusters
+
+
+@pytest.mark.parametrize(("name", "program"), [(ETCD, "etcd"), (NATS, "nats-server")])
+def test_a_peer_is_named_with_the_version_that_is_built(name, program):
+    assert f"{PACKAGES[program]} v{name.split()[1]}." in (SOURCES / "go.mod").read_text()
+
+
+@pytest.mark.parametrize(
+    ("text", "peers"),
+    [("etcd 3.5", [ETCD]), ("nats", [NATS]), (RABBITMQ, [RABBITMQ]), (REDIS, [REDIS]),
+     ("Redis", [REDIS, REPLICATED_REDIS])],
+)  # fmt: skip
+def test_a_peer_is_chosen_by_its_full_name_or_by_its_product(text, peers):
+    assert peers == peers_named(text)
+
+
+@pytest.mark.parametrize(
+    ("theirs", "end"),
+    [([90, 100, 500], "| 1.10 | 1.1 |"), ([110], "| 1.00 | 1.1, missed |"), ([], "| - | - | 1.1 |")],
+)
+def test_a_ratio_is_that_of_the_medians_and_a_missed_goal_is_marked(theirs, end):
+    ours, peer = with_peers([next(iter(WANTED))])
+    runs = [(ours, 110), *((peer, rate) for rate in theirs)]
+    points = [Point(case=case, per_second=rate, p50=1, p99=1) for case, rate in runs]
+
+    assert ratio_table(replace(RESULTS["load"], points=points), [ours]).endswith(end)
 
 
 @pytest.mark.parametrize(
