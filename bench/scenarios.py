@@ -77,8 +77,8 @@ FIXED_RATES = [
     _native(WRITE, 256, rate=1_000), _native(LOCK_CYCLE, 256, rate=500), _native(SEND, 256, rate=1_000),
     _native(QUEUE_CYCLE, 256, rate=200),
 ]  # fmt: skip
-#: With these values, a long run fills the log several times.
-SUSTAINED = [_native(WRITE, 256, value_bytes=1_000), _native(QUEUE_CYCLE, 256, value_bytes=1_000)]
+#: With these values, a long run writes enough for a snapshot.
+SUSTAINED = [_native(WRITE, 256, value_bytes=4_000), _native(QUEUE_CYCLE, 256, value_bytes=4_000)]
 
 
 def of_peer(case: Case) -> Case:
