@@ -32,11 +32,25 @@ func (c *natsClient) create(name string) error {
 	stream, err := c.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
 		Name: name, Retention: jetstream.WorkQueuePolicy, Storage: jetstream.FileStorage, Replicas: 3,
 	})
-	if err == nil {
-		config := jetstream.ConsumerConfig{Durable: "workers", MaxWaiting: 10_000, MaxAckPending: -1}
-		c.consumer, err = stream.CreateOrUpdateConsumer(ctx, config)
+	if err != nil {
+		return err
 	}
-	return err
+	config := jetstream.ConsumerConfig{Durable: "workers", MaxWaiting: 10_000, MaxAckPending: -1}
+	consumer, err := stream.CreateOrUpdateConsumer(ctx, config)
+	if err != nil {
+		return err
+	}
+	// A new consumer may not accept pulls through this server yet. The stream is still empty.
+	probe, err := consumer.FetchNoWait(1)
+	if err != nil {
+		return err
+	}
+	for range probe.Messages() {
+	}
+	if probe.Error() == nil {
+		c.consumer = consumer
+	}
+	return probe.Error()
 }
 
 func (c *natsClient) prepare(job job, _ int) (operation, error) {
