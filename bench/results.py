@@ -58,7 +58,7 @@ class Machine:
     model: str
     memory_bytes: int
     kernel: str
-    #: The version and the build, which can change the rates by a fifth.
+    #: The version and the build, which affect the rates.
     python: str
     #: Median time to fsync 4 KiB in the temporary folder, which also holds the nodes' data.
     fsync_us: float

@@ -102,7 +102,7 @@ def _peers(results: Results) -> Figure:
     labels = [f"{case.work}, {case.users} at once ({of_peer(case).system})" for case in WANTED]
     ratios = [ratio(results["peers"], case) or math.nan for case in WANTED]
     bars = axes.barh(labels, ratios, 0.65, color=[_TEAL if each >= 1 else _GREY for each in ratios])
-    axes.bar_label(bars, fmt="%.2f", padding=4, fontsize=9)
+    axes.bar_label(bars, fmt="%.2f", padding=-28, fontsize=9, color="white", fontweight="bold")
     axes.axvline(1, color=_COLORS[-1], linewidth=0.8, zorder=0)
     axes.set_title("Rate of Mufakat, divided by the rate of the peer", loc="left", fontsize=11)
     axes.invert_yaxis()

@@ -79,8 +79,8 @@ def _headline(results: Results) -> str:
         return number(median(run.per_second for run in peers.runs_of(case)), 2)
 
     def ratios(peer: str) -> str:
-        found = [ratio(peers, case) for case in WANTED if of_peer(case).system == peer]
-        if None in found:
+        found = [each for case in WANTED if of_peer(case).system == peer and (each := ratio(peers, case))]
+        if not found:
             raise ValueError(f"The runs of {peer} are missing. Run `make bench ONLY=peers`.")
         return f"{min(found):.1f} to {max(found):.1f}"
 
