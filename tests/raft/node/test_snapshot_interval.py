@@ -42,6 +42,8 @@ async def test_node_uses_the_grown_interval_also_after_a_restart():
     options = {"snapshot_bytes": 4_096, "snapshot_bytes_grow": True, "core": {"catch_up_bytes_max": 8_192}}
     async with Group("a", **options) as group:
         node = await group.leader()
+        # Otherwise the large entry may be on disk when the no-op is applied, which starts a snapshot without it.
+        await eventually(lambda: node.applier.applied_index)
         await node.propose(bytes(100_000))
         await eventually(lambda: node.snapshotter.taken == 1)
         await group.crash("a")
