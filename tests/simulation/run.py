@@ -107,6 +107,8 @@ class Run:
         for node, lease_ms in zip(self.world.nodes.values(), plan.leases_ms, strict=False):
             node.variables["MUFAKAT_CACHE_LEASE_MS"] = lease_ms
         self.phase = "start"
+        #: When `Nemesis.cut_for_good` partitioned a leader, or None.
+        self._silenced_us: int | None = None
         #: Time at which all faults were healed and the groups served again. None until then.
         self.healed_us: int | None = None
         #: Set to True to make the clients finish.
@@ -149,8 +151,17 @@ class Run:
         self.world.count("a patient client had no answer")
         # Thin lines exist from the start. Sending the first backlog through them can take longer than a client waits.
         is_long_upload = self.phase == "start" and "thin_lines" in self.plan.faults and path == "/queue/enq_batch"
-        if not is_long_upload and not self.nemesis.was_affected(node, asked_us):
+        is_excused = is_long_upload or self._may_still_wait(client, node, path)
+        if not is_excused and not self.nemesis.was_affected(node, asked_us):
             self.fail(f"{client.name} had no answer to {path}, asked of {node} at {asked_us}, which nothing hindered")
+
+    def _may_still_wait(self, client: Client, node: str, path: str) -> bool:
+        """A Redis command may wait while the log makes progress. If its node is then partitioned, the timeout of
+        the command and the wait for a leader start at that moment."""
+        if self._silenced_us is None or node != self.nemesis.silent or not path.endswith(" of Redis"):
+            return False
+        settings = self.world.settings_of(node)
+        return client.now_us - self._silenced_us < 1000 * (settings.request_timeout_ms + settings.leader_wait_ms)
 
     def _on_exit(self, node: Node, process: Process, failure: BaseException | None) -> None:
         if failure is not None:
@@ -198,6 +209,7 @@ class Run:
         self._inject_faults()
         if plan.silence_s:
             self.nemesis.cut_for_good()
+            self._silenced_us = world.loop.now_us
             self._sleep(plan.silence_s)
             self.nemesis.silent = ""
             self._heal()
