@@ -329,7 +329,8 @@ class RedisConnection(asyncio.Protocol):
         self._is_serving = True
         batch, following = self._collect_batch(session, arguments)
         if batch and following is None and not (self.output.drained or self._broken or self._channels.counted):
-            self._await_batch(session, transport, batch, session.submit_batch(batch))
+            began = perf_counter()
+            self._await_batch(session, transport, batch, session.submit_batch(batch), began)
         else:
             self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
 
@@ -340,7 +341,7 @@ class RedisConnection(asyncio.Protocol):
         answered = session.call.context.parts[Misses].submit(session.call, read.words[1], read.name)
         if answered is not None:
             self._is_serving = True
-            self._await_batch(session, transport, [(read.command, read.words)], answered)
+            self._await_batch(session, transport, [(read.command, read.words)], answered, perf_counter())
         return answered is not None
 
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
@@ -395,7 +396,7 @@ class RedisConnection(asyncio.Protocol):
 
     def _await_batch(
         self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand],
-        outcomes: asyncio.Future[list[Any]],
+        outcomes: asyncio.Future[list[Any]], began: float,
     ) -> None:  # fmt: skip
         """Replies to a submitted batch when it has run, without a task. Used when no other command is buffered."""
 
@@ -409,7 +410,6 @@ class RedisConnection(asyncio.Protocol):
                 self.output.flush()
                 self._end(session, transport)
 
-        began = perf_counter()
         outcomes.add_done_callback(on_answered)
 
     async def _serve(
