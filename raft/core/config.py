@@ -26,7 +26,7 @@ class CoreConfig:
     lease_ms: int = 0
     #: The leader grants this shorter duration while its members reply quickly (`raft.core.lease_duration`). 0: never.
     short_lease_ms: int = 0
-    #: The leader returns to short leases this long after late renewals have last been frequent.
+    #: The leader keeps long leases for this time after a series of late renewals.
     long_lease_hold_ms: int = 10_000
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5

@@ -29,7 +29,7 @@ class LeaseDuration:
         self.wanted_ms = config.short_lease_ms or config.lease_ms
         #: The value of each member's `Progress.acked_sent_ms` at the previous heartbeat.
         self._acked_ms: dict[NodeId, int] = {}
-        #: The latest heartbeats before which a short lease may have ended.
+        #: The times of the latest late renewals. A short lease may have ended before each of them.
         self._late_ms: deque[int] = deque(maxlen=LATE_RENEWALS)
         self._long_until_ms = 0
 

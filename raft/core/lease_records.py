@@ -66,7 +66,7 @@ class Leases:
         self._granted: dict[NodeId, _Expiry] = {}
         #: Leader: time at which all leases that earlier leaders granted have expired.
         self._earlier = _Expiry(0)
-        #: Leader: time at which all leases have expired that it had before it last shortened their duration.
+        #: Leader: expiry time of the long leases from before its last change to short ones.
         self._longer = _Expiry(0)
         #: Leader: if a new member reuses the id of a removed server, the expiry time of the removed server's lease.
         self._earlier_members: dict[NodeId, _Expiry] = {}
@@ -134,7 +134,7 @@ class Leases:
 
     @property
     def longer_until_ms(self) -> int:
-        """Leader: time at which all leases have expired that may be longer than its present ones."""
+        """Leader: returns the time after which no lease is longer than those that it grants now."""
         return max(self._earlier.at_ms, self._longer.at_ms)
 
     def on_joined(self, node: NodeId) -> None:

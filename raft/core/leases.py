@@ -47,8 +47,7 @@ from .types import NO_NODE, Configuration, Index, NodeId, Role
 
 def longest_ms(raft: Server) -> int:
     """Returns an upper bound on the duration of any existing lease, on this node's clock. The settings count too,
-    because an older release did not record L in the configuration.
-    Without that record, a long lease is assumed."""
+    because an older release did not record L in the configuration. If L is missing, this assumes a long lease."""
     config, agreed_ms = raft.config, raft.configuration.lease_ms
     own_ms = config.short_lease_ms if agreed_ms and config.short_lease_ms else config.lease_ms
     return _with_margin_ms(raft, max(own_ms, agreed_ms))

@@ -59,7 +59,7 @@ class Misses:
             answered.set_result([None] if is_absent else [])
 
     def _on_ended(self, reads: Reads, task: asyncio.Task[None]) -> None:
-        """A stopping node cancels the task, maybe before its first step."""
+        """Fails the reads of a cancelled task. A stopping node can cancel the task before its first step."""
         if task.cancelled():
             if self._waiting is reads:
                 self._waiting = []
