@@ -50,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help
 .PHONY: up down status logs kill-leader start scale dev
-.PHONY: test test-long test-nightly test-all test-deployment test-docker test-redis lint docs demo screenshots
+.PHONY: test test-long test-nightly test-all test-deployment test-kubernetes test-docker test-redis lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
@@ -161,8 +161,11 @@ test-nightly: $(DEV)  ## run what is too slow for .ci/run, or only some parts: P
 test-all:  ## run test, test-long and test-nightly
 	@$(MAKE) --no-print-directory --jobs 1 test test-long test-nightly
 
-test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespaces, and partition zones (as root)
-	$(BIN)/python -m pytest tests/deployment/test_manifests.py tests/deployment/*_pods.py
+test-deployment: $(DEV)  ## check the Kubernetes manifests, the Helm chart and the proxies of the docs, without a cluster
+	$(BIN)/python -m pytest tests/deployment
+
+test-kubernetes: $(DEV)  ## test on a real Kubernetes: its own (as root), or CONTEXT=name LOAD="kind load docker-image"; ONLY=text
+	@MAMBA=$(MAMBA) docker/with-engine.sh tests/kubernetes/run.sh $(if $(ONLY),-k "$(ONLY)")
 
 test-docker: $(DEV) $(wildcard $(WHEELS))  ## run the tests that need a Docker engine; starts one if possible (as root on Debian)
 	@docker/with-engine.sh tests/docker/run.sh

@@ -64,6 +64,8 @@ x-environment: &environment
   # For `mufakat` commands in a container: this sets the syntax of their advice, and MUFAKAT_NODES their node.
   _MUFAKAT_CALLER: ${_MUFAKAT_CALLER:-docker compose -f docker-compose.combined.yml}
   # These settings are passed through from the environment. If one is not set, the node uses its default.
+  MUFAKAT_BOOTSTRAP:
+  MUFAKAT_REPLACE_EMPTY:
   MUFAKAT_HEARTBEAT_MS:
   MUFAKAT_ELECTION_TIMEOUT_MIN_MS:
   MUFAKAT_ELECTION_TIMEOUT_MAX_MS:
@@ -103,6 +105,7 @@ x-environment: &environment
   MUFAKAT_LOG_RETAINED_BYTES_MAX:
   MUFAKAT_CATCH_UP_BYTES_MAX:
   MUFAKAT_WAL_SEGMENT_BYTES:
+  MUFAKAT_BACKUP_AGE_HOURS_MAX:
   MUFAKAT_AUTH_TOKENS_FILE:
   MUFAKAT_TLS_CERT:
   MUFAKAT_TLS_KEY:

@@ -68,6 +68,8 @@ x-environment: &environment
   # For `mufakat` commands in a container: this sets the syntax of their advice, and MUFAKAT_NODES their node.
   _MUFAKAT_CALLER: ${_MUFAKAT_CALLER:-docker compose}
   # These settings are passed through from the environment. If one is not set, the node uses its default.
+  MUFAKAT_BOOTSTRAP:
+  MUFAKAT_REPLACE_EMPTY:
   MUFAKAT_HEARTBEAT_MS:
   MUFAKAT_ELECTION_TIMEOUT_MIN_MS:
   MUFAKAT_ELECTION_TIMEOUT_MAX_MS:
@@ -107,6 +109,7 @@ x-environment: &environment
   MUFAKAT_LOG_RETAINED_BYTES_MAX:
   MUFAKAT_CATCH_UP_BYTES_MAX:
   MUFAKAT_WAL_SEGMENT_BYTES:
+  MUFAKAT_BACKUP_AGE_HOURS_MAX:
   MUFAKAT_AUTH_TOKENS_FILE:
   MUFAKAT_TLS_CERT:
   MUFAKAT_TLS_KEY:

@@ -302,6 +302,7 @@ _SETTING_SECTIONS = {
     "auth_tokens": "Security",
     "cache_lease_ms": "Cache",
     "snapshot_entries": "Raft log",
+    "backup_age_hours_max": "Backups",
 }
 
 

@@ -17,6 +17,8 @@ class NodeConfig:
     voters: tuple[NodeId, ...]
     #: The client address (`host:port`) of each node, from the settings.
     addresses: Mapping[NodeId, str] = field(default_factory=dict)
+    #: True if this node, as the leader, replaces a member that returns with an empty disk (`raft.joining`).
+    replaces_empty: bool = False
     #: Maximum time that a request waits for a known leader.
     leader_wait_ms: int = 1500
     #: Maximum time that a request waits for its outcome.

@@ -8,6 +8,9 @@ incarnation, so that a wiped disk is recognized. A node with an empty directory 
       ├──the leader finds this node's id not bound yet, or bound to this directory──> admitted
       └──not a member, or its id is bound to another directory──> rejected until an operator adds or replaces it
 
+Two settings change these steps. `bootstrap` can require a reply from every initial member before a group is founded,
+or forbid the founding. With `replaces_empty`, the leader removes a wiped member itself, as an operator would.
+
 A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
 it acknowledged, so it takes no part in Raft until it is admitted. The leader first commits an entry that binds the
 node's id, and only then admits the node. The majority for that entry therefore does not include the empty node.
@@ -31,7 +34,8 @@ created, so the old disk never stored B (*).
   Majorities overlap, so another node stored B and later voted for that winner. By Raft's election restriction, the
   winner had B when it asked the old X for its vote. That is impossible: B was created after X's old disk was lost.
 - A new group is founded only if a majority of the nodes is empty. If these nodes were wiped, the old group has lost
-  its quorum. Entries that remain on an unreachable node are then not part of the new group.
+  its quorum. Entries that remain on an unreachable node are then not part of the new group. The mode `all` prevents
+  this loss if that node is an initial member.
 """
 
 import asyncio
@@ -47,12 +51,13 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.timers import aligned
 
+from .core import voter_liveness
 from .core.errors import ConfigurationBusy, ConfigurationRefused
 from .core.quorum import quorum_size
 from .core.raft import RaftCore
 from .core.types import NO_NODE, Configuration, HardState, Index, NodeId, Role, Term
 from .group_identity import ANY_LIFE, described_life, given_life, is_life, may_be_the_same
-from .membership import ADD, BIND
+from .membership import ADD, BIND, REMOVE
 from .peer_messages import MemberChange
 from .state_machine import FIRST_VERSION, VERSION_0
 from .storage import Recovered
@@ -145,7 +150,7 @@ async def answer(
         return JoinReply(REFUSED, reason=_no_member(request))
     bound = configuration.incarnation_of(request.node)
     if bound and bound != request.incarnation:
-        return JoinReply(REFUSED, reason=_other_disk(request))
+        return await _replace(node, request, known)
     try:
         node.versions.check(request.node, known)
     except ConfigurationBusy:
@@ -169,6 +174,35 @@ async def answer(
     return JoinReply(
         ADMITTED, core.state.term, node.id, commit_index=core.log.commit_index, begins=node.machine.begins
     )
+
+
+async def _replace(node: "RaftNode", request: JoinRequest, known: int) -> JoinReply:
+    """Leader: removes a member that returns with an empty disk, if allowed. Its next request adds it again."""
+    core = node.core
+    # Only an empty node sets `joins`. At another address, it may be a second node that has the id by mistake.
+    is_wiped = request.joins and request.address == core.configuration.address_of(request.node)
+    if not node.config.replaces_empty or not is_wiped:
+        return JoinReply(REFUSED, reason=_other_disk(request))
+    if request.node == node.id or not voter_liveness.is_silent(core, request.node):
+        return JoinReply(WAIT, core.state.term, node.id, reason=f"the earlier {request.node} has just replied")
+    others = (voter for voter in core.configuration.voters if voter != request.node)
+    if absent := [voter for voter in others if not voter_liveness.is_responding(core, voter)]:
+        waiting = f"it is replaced automatically when {', '.join(absent)} respond{'s' * (len(absent) == 1)} again"
+        return JoinReply(REFUSED, reason=f"{_other_disk(request)}. Otherwise {waiting}")
+    try:
+        # Keep the member if its release is too old to be added again.
+        node.versions.check(request.node, known)
+    except ConfigurationBusy:
+        return JoinReply(WAIT, core.state.term, node.id)
+    except ConfigurationRefused as refusal:
+        return JoinReply(REFUSED, reason=str(refusal))
+    give_up = asyncio.get_running_loop().time() + BIND_SECONDS_MAX
+    # The incarnation stops a delayed attempt from removing the node after it has been added again.
+    change = MemberChange(REMOVE, request.node, incarnation=core.configuration.incarnation_of(request.node))
+    reply = await node.membership.change_here(change, give_up)
+    if reply.outcome == "done":
+        logger.warning("replacing a member that has lost its data", group=node.group, member=request.node)
+    return JoinReply(WAIT, core.state.term, reason=reply.reason)
 
 
 def _knows_no_group(core: RaftCore) -> bool:
@@ -219,6 +253,8 @@ class Joining:
         founders: the ids and addresses of the initial voters of a new group, including this node if it is a
             founder.
         joins: if True, this node never creates a new group, and waits for an existing one.
+        bootstrap: `majority` or `all`: the founders that must be empty for a new group. `backup`: a group comes
+            only from a restore.
         joins_itself: ask the leader to add this node, without `mufakat member add`.
             This applies only while the disk is empty, so that a removed node cannot return by restarting.
         ask: sends a join request to another node.
@@ -240,6 +276,7 @@ class Joining:
         knows_lives: Callable[[NodeId], bool],
         save_life: Callable[[str], None],
         begin_version0: Callable[[], Awaitable[None]],
+        bootstrap: str = "majority",
         joins_itself: bool = False,
         wall_us: Callable[[], int] = wall_us,
         random: Random = SYSTEM_RANDOM,
@@ -254,7 +291,8 @@ class Joining:
         self._request = JoinRequest(node.id, incarnation, address)
         self._first_request = replace(self._request, joins=joins_itself)
         self._founders = founders
-        self._may_found = not joins and node.id in founders
+        self._joins = joins or node.id not in founders
+        self._bootstrap = bootstrap
         self._ask = ask
         #: The leader's id and address, as reported by peers.
         self._hint: tuple[NodeId, str] = (NO_NODE, "")
@@ -298,11 +336,14 @@ class Joining:
         self._admit(reply.term, reply.leader, "admitted by the leader")
 
     def _can_found_group(self, replies: Mapping[NodeId, JoinReply]) -> bool:
-        """Returns True if every reply is `EMPTY`, and this node and the replying founders are a majority."""
-        if not self._may_found or any(reply.verdict != EMPTY for reply in replies.values()):
+        """Returns True if every reply is `EMPTY`, and enough founders have replied."""
+        if self._joins or self._bootstrap == "backup" or any(reply.verdict != EMPTY for reply in replies.values()):
             return False
-        empty = 1 + sum(1 for founder in self._founders if founder != self._node.id and founder in replies)
-        return empty >= quorum_size(len(self._founders))
+        silent_max = 0 if self._bootstrap == "all" else len(self._founders) - quorum_size(len(self._founders))
+        return len(self._silent_founders(replies)) <= silent_max
+
+    def _silent_founders(self, replies: Mapping[NodeId, JoinReply]) -> list[NodeId]:
+        return sorted(self._founders.keys() - replies.keys() - {self._node.id})
 
     def _why_waiting(self, replies: Mapping[NodeId, JoinReply]) -> str:
         if any(reply.verdict == TOO_OLD for reply in replies.values()):
@@ -310,10 +351,26 @@ class Joining:
                 "this node has no data, and the node that could admit it runs a release that is too old; "
                 "upgrade that node to the release of this node"
             )
-        if not self._may_found:
+        silent = self._silent_founders(replies)
+        has_data = any(reply.verdict != EMPTY for reply in replies.values())
+        if self._bootstrap == "backup" and not has_data:
+            if silent:
+                return f"this node has no data, and {', '.join(silent)} must reply before it joins or gets a backup"
+            return "no initial member has data, and MUFAKAT_BOOTSTRAP=backup waits for `mufakat restore FILE`"
+        if self._joins and not has_data and not silent:
+            return (
+                "no initial member has data, and MUFAKAT_JOIN forbids a new group. To create one, replace that "
+                "setting with MUFAKAT_BOOTSTRAP=all on the initial members. Otherwise run `mufakat restore FILE`"
+            )
+        if self._joins:
             return "this node is waiting to join a group, and no leader has replied yet"
-        if any(reply.verdict != EMPTY for reply in replies.values()):
+        if has_data:
             return "this node has no data, and the group has no leader that could admit it"
+        if self._bootstrap == "all":
+            return (
+                "this node has no data, and a new group is formed only when all initial members reply that they "
+                f"have none (MUFAKAT_BOOTSTRAP=all); no reply from: {', '.join(silent)}"
+            )
         needed = quorum_size(len(self._founders))
         return (
             f"a new group is formed when {needed} of {', '.join(sorted(self._founders))} are running; "

@@ -180,7 +180,8 @@ def _after(
     are the node addresses from the settings."""
     is_member = change.member in current.members
     if change.action == REMOVE:
-        return changed(current, remove=change.member) if is_member else current
+        is_meant = change.incarnation in ("", current.incarnation_of(change.member))
+        return changed(current, remove=change.member) if is_member and is_meant else current
     if change.action == ADD:
         _check_address(current, change, addresses)
         grown = current if is_member else changed(current, add=change.member)

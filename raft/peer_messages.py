@@ -103,7 +103,7 @@ class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     member: NodeId
     #: The client address, `host:port`. The peer port is derived from it.
     address: str = ""
-    #: The id of the member's data directory. Set only for the action "bind", which records this id.
+    #: The id of the member's data directory. The action "bind" records it. With it, "remove" spares any other one.
     incarnation: str = ""
 
 

@@ -9,6 +9,7 @@ from release.commands import ReleaseError
 
 VERSION_FILE = "clients/python/mufakat_cli/version.py"
 CHANGELOG = "CHANGELOG.md"
+CHART = "docker/kubernetes/Chart.yaml"
 #: These pages say "The version is 1.2.3."
 PAGES = ("README.md", "docs/guarantees.md")
 
@@ -58,6 +59,7 @@ def write_version(source: Path, version: str, seconds: int) -> None:
     _replace(source / VERSION_FILE, _RELEASE, f'RELEASE = "{version}"')
     _replace(source / VERSION_FILE, _RELEASE_SECONDS, f"RELEASE_SECONDS = {seconds}")
     _replace(source / CHANGELOG, _UNRELEASED, f"## Unreleased\n\n## {version} - {date}\n\\g<entries>")
+    _replace(source / CHART, re.compile(rf"(?<=^version: ){_VERSION}", re.MULTILINE), version)
     for page in PAGES:
         _replace(source / page, re.compile(rf"(?<=The version is ){_VERSION}"), version)
 

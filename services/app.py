@@ -51,6 +51,7 @@ from mufakat_server.services.base.node.data_watch import log_recovery, watch_dat
 from mufakat_server.services.base.node.environment import SYSTEM, Environment
 from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE as CANNOT_LISTEN_CODE
 from mufakat_server.services.base.node.exit_reasons import describe
+from mufakat_server.services.base.node.last_backup import watch_backups
 from mufakat_server.services.base.node.leaderless import watch_leaderless
 from mufakat_server.services.base.node.shared_cluster_id import share_cluster_id
 from mufakat_server.services.base.node.slow_entries import log_slow_entry
@@ -219,6 +220,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     prometheus.watch_nodes(context.metrics, nodes)
     prometheus.watch_idempotency(context.metrics, nodes)
     watch_limits(context)
+    await watch_backups(context)
     watch_versions(context.metrics, nodes)
     context.metrics.watch(RequestMetrics(context.metrics, OPERATIONS).scrape)
     listener = await _listen_to_peers(app, nodes, peers)
@@ -336,7 +338,8 @@ def _admission(
         address=settings.address_of(settings.node_id),
         founders={node_id: settings.address_of(node_id) for node_id in settings.cluster},
         joins=settings.join,
-        joins_itself=settings.join_as is not None,
+        bootstrap=settings.bootstrap,
+        joins_itself=settings.join_as is not None or settings.replace_empty,
         ask=partial(client.ask, node.group),
         knows_lives=peers.knows_lives,
         save_life=partial(save_life, Path(settings.data_dir) / node.group, files=environment.files),
@@ -435,6 +438,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),
         addresses={node_id: settings.address_of(node_id) for node_id in settings.cluster},
+        replaces_empty=settings.replace_empty,
         leader_wait_ms=settings.leader_wait_ms,
         request_timeout_ms=settings.request_timeout_ms,
         request_timeout_limit_ms=settings.request_timeout_limit_ms,

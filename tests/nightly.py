@@ -67,7 +67,7 @@ PARTS: dict[str, Sequence[Command]] = {
     ],
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "docker": [make("test-docker")],
-    "kubernetes": [module("pytest tests/deployment/nine_pods.py tests/deployment/tls_pods.py")],
+    "kubernetes": [make("test-kubernetes")],
     "redis": [make("test-redis")],
     "oldest": with_dependencies("oldest", resolution="lowest-direct"),
     "newest": with_dependencies("newest", resolution="highest"),

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 #: The marks of the tiers after `main`, in order. A test belongs to the last tier whose mark it has.
-MARKS = ("long", "nightly", "docker")
+MARKS = ("long", "nightly", "docker", "kubernetes")
 TIERS = ("main", *MARKS)
 #: `free_port_offset` gives disjoint ports to this many workers.
 WORKERS_MAX = 10

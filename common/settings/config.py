@@ -78,6 +78,17 @@ class Settings:
         "cluster with this address. MUFAKAT_CLUSTER need not list the node.",
         parse_address,
     )
+    bootstrap: str = _setting(
+        "majority",
+        "When empty nodes create a new group. majority: if most nodes of MUFAKAT_CLUSTER are empty, and the others "
+        "do not reply. all: only if all of them are empty. backup: never; they wait for `mufakat restore`.",
+        parse_choice("majority", "all", "backup"),
+    )
+    replace_empty: bool = _setting(
+        False,
+        "If true on all nodes, a member that returns with an empty disk is removed and added again automatically, "
+        "provided that all other voters respond.",
+    )
     listen_host: str = _setting("127.0.0.1", "Address to listen on for clients.", parse_host)
     client_port: int = _setting(0, "Port for clients. 0: this node's port in MUFAKAT_CLUSTER.", bounds=(0, 65_535))
     peer_listen_host: str = _setting("", "Address to listen on for other nodes. Empty: listen_host.", parse_host)
@@ -362,6 +373,11 @@ class Settings:
         bounds=(16 << 20, 1 << 40),
     )
     wal_segment_bytes: int = _setting(64 << 20, "Size of one segment file of the Raft log.", bounds=(4_096, 1 << 32))
+    backup_age_hours_max: int = _setting(
+        0, "An alert fires if a group's last backup is older than this. 0: no alert.", bounds=(0, 100_000)
+    )
+    #: True if MUFAKAT_CLUSTER does not list this node, so that only MUFAKAT_JOIN_AS has added it to `cluster`.
+    is_added: bool = False
     #: The fields that a variable or a flag has set, even to their default.
     given: frozenset[str] = field(default=frozenset(), compare=False)
 
@@ -381,6 +397,11 @@ class Settings:
         return join_address(*self.cluster[node_id])
 
     @property
+    def initial_members(self) -> dict[str, str]:
+        """The address of each node in MUFAKAT_CLUSTER, by id."""
+        return {id: self.address_of(id) for id in self.cluster if id != self.node_id or not self.is_added}
+
+    @property
     def peers(self) -> tuple[str, ...]:
         return tuple(sorted(node_id for node_id in self.cluster if node_id != self.node_id))
 
@@ -394,5 +415,5 @@ SETTINGS: tuple[Setting, ...] = tuple(
         **each.metadata,
     )
     for each in fields(Settings)
-    if each.name != "given"
+    if each.metadata
 )

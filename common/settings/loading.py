@@ -85,6 +85,7 @@ def _complete(settings: Settings) -> Settings:
         settings,
         cluster=cluster,
         join=settings.join or not is_founder,
+        is_added=not is_founder,
         client_port=settings.client_port or port,
         peer_port=settings.peer_port or port + settings.peer_port_offset,
         redis_port=settings.redis_port if "cache" in settings.groups else 0,

@@ -98,6 +98,9 @@ class Metrics:
     mufakat_payloads_restored_total = CounterFamily("Damaged payloads that were restored from other nodes", "group")
     mufakat_payload_files_bytes = GaugeFamily("Total size of the group's payload files", "group")
     mufakat_data_put_aside_total = CounterFamily("Times that this node moved damaged group data aside", "group")
+    mufakat_backup_due_timestamp_seconds = GaugeFamily(
+        "The last backup, or else the group's creation, plus MUFAKAT_BACKUP_AGE_HOURS_MAX, in Unix seconds", "group"
+    )
     mufakat_disk_full = GaugeFamily("1 while the disk is too full for the group's writes", "group")
     mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")
     mufakat_disk_margin_bytes = GaugeFamily("Free space below which the queues reject sends")

@@ -43,7 +43,7 @@ def check_promotion(raft: Server, configuration: Configuration) -> None:
 
 
 def _check_majority(raft: Server, voters: Sequence[NodeId], change: str, after_ms: int) -> None:
-    silent = [voter for voter in voters if _is_silent(raft, voter)]
+    silent = [voter for voter in voters if is_silent(raft, voter)]
     unknown = [voter for voter in voters if voter not in silent and not _is_alive(raft, voter, after_ms)]
     needed = quorum_size(len(voters))
     if len(voters) - len(silent) - len(unknown) >= needed:
@@ -57,11 +57,15 @@ def _check_majority(raft: Server, voters: Sequence[NodeId], change: str, after_m
     )
 
 
-def _is_silent(raft: Server, voter: NodeId) -> bool:
+def is_silent(raft: Server, voter: NodeId) -> bool:
     if voter == raft.id:
         return False
     progress = raft.progress.get(voter)
     return progress is None or raft.timeouts.awake_ms(progress.acked_sent_ms, raft.now_ms) > raft.timeouts.max_ms
+
+
+def is_responding(raft: Server, voter: NodeId) -> bool:
+    return not is_silent(raft, voter) and _is_alive(raft, voter, -1)
 
 
 def _is_alive(raft: Server, voter: NodeId, after_ms: int) -> bool:

@@ -71,6 +71,8 @@ class Backup:
     meta: SnapshotMeta
     end: SnapshotEnd
     manifest: Manifest = field(default=(), repr=False)
+    #: The position of the backup in an archive. None if the whole file is the backup.
+    span: range | None = None
 
     @property
     def size(self) -> int:
@@ -98,21 +100,21 @@ class BackupEncoder(SnapshotEncoder):
         return header + head + super().begin()
 
 
-def verify_backup(path: Path, progress: Progress = no_progress) -> Backup:
-    """Verifies a whole backup file and returns its metadata.
+def verify_backup(path: Path, progress: Progress = no_progress, span: range | None = None) -> Backup:
+    """Verifies a whole backup file, or the backup at the offsets `span` of an archive, and returns its metadata.
 
     Raises:
         CorruptSnapshot: the file is damaged, truncated or not a backup.
         UnknownFormat: a newer version wrote the file.
     """
     with closing(REAL_FILES.open_readonly(path)) as file:
-        head, start = _read_head(file, path)
+        head, view = _read_head(file, path, span)
+        start = view.start
         meta = end = None
         pages: list[bytes] = []
         # The pages precede the payloads, so the list is complete when the iteration starts.
         expected = listed_in_all(pages)
-        view, has_payloads = _OffsetView(file, start), False
-        size = view.size()
+        size, has_payloads = view.size(), False
         for part in read_snapshot(view, path):
             progress(view.position, size)
             if isinstance(part, SnapshotMeta):
@@ -130,39 +132,40 @@ def verify_backup(path: Path, progress: Progress = no_progress) -> Backup:
     if next(expected, None) is not None:
         raise CorruptSnapshot(str(path), start, "payloads are missing")
     assert meta is not None and end is not None
-    return Backup(path, head, meta, end, tuple(pages))
+    return Backup(path, head, meta, end, tuple(pages), span)
 
 
-def backup_chunks(path: Path) -> Iterator[bytes]:
+def backup_chunks(path: Path, span: range | None = None) -> Iterator[bytes]:
     """Yields the snapshot chunks of a backup. Call `verify_backup` first. Both functions raise the same errors."""
     with closing(REAL_FILES.open_readonly(path)) as file:
-        _, start = _read_head(file, path)
-        for part in read_snapshot(_OffsetView(file, start), path):
+        _, view = _read_head(file, path, span)
+        for part in read_snapshot(view, path):
             if isinstance(part, list):
                 return  # Only payloads follow, and they can be gigabytes.
             if isinstance(part, bytes):
                 yield part
 
 
-def backup_payloads(path: Path) -> Iterator[Payload]:
+def backup_payloads(path: Path, span: range | None = None) -> Iterator[Payload]:
     """Yields the payloads of a backup, in the order of its manifest. Works like `backup_chunks`."""
     with closing(REAL_FILES.open_readonly(path)) as file:
-        _, start = _read_head(file, path)
-        for part in read_snapshot(_OffsetView(file, start), path):
+        _, view = _read_head(file, path, span)
+        for part in read_snapshot(view, path):
             if isinstance(part, list):
                 yield from part
 
 
-def _read_head(file: File, path: Path) -> tuple[BackupHead, int]:
-    """Returns the BACKUP record and the offset of the embedded snapshot file."""
-    raw = file.read(0, _HEAD_BYTES_MAX)
+def _read_head(file: File, path: Path, span: range | None) -> tuple[BackupHead, "_OffsetView"]:
+    """Returns the BACKUP record and the embedded snapshot file."""
+    start, stop = (0, file.size()) if span is None else (span.start, span.stop)
+    raw = _OffsetView(file, start, stop).read(0, _HEAD_BYTES_MAX)
     seed = decode_file_header(raw, BACKUP_MAGIC, str(path))
     if seed is None:
         raise CorruptSnapshot(str(path), 0, "not a backup file")
     record = read_record(raw, FILE_HEADER_BYTES, seed)
     if record is None or record.type != RecordType.BACKUP:
         raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, "the backup's header is damaged")
-    return _decode_head(record.body, path), record.end
+    return _decode_head(record.body, path), _OffsetView(file, start + record.end, stop)
 
 
 def _encode_head(head: BackupHead) -> bytes:
@@ -186,18 +189,19 @@ def _decode_head(body: bytes, path: Path) -> BackupHead:
 
 
 class _OffsetView:
-    """A read-only view of a file from the offset `start` on."""
+    """A read-only view of a file from the offset `start` to the offset `stop`."""
 
-    def __init__(self, file: File, start: int) -> None:
+    def __init__(self, file: File, start: int, stop: int) -> None:
         self._file = file
-        self._start = start
+        self.start = start
+        self._stop = stop
         #: The end of the last read.
         self.position = 0
 
     def read(self, offset: int, size: int) -> bytes:
-        data = self._file.read(self._start + offset, size)
+        data = self._file.read(self.start + offset, max(0, min(size, self.size() - offset)))
         self.position = offset + len(data)
         return data
 
     def size(self) -> int:
-        return self._file.size() - self._start
+        return self._stop - self.start

@@ -5,13 +5,14 @@ the directory of a Raft group. For the group named `queue`, a node's data direct
     queue.damaged-20260131T120000      damaged data that `repair` set aside
     queue.recovered-20260131T120000    the old data, which `recover` set aside after building new live data from it
     queue.restoring                    output of a `restore` that is running or was interrupted
+    queue.incoming-LIFE                a backup that a running node receives from `restore`
     queue.recovering-20260131T120000   output of a `recover` that is running or was interrupted
 
 A recovery ends with two renames: `queue` to `queue.recovered-*`, then `queue.recovering-*` to `queue`. If `queue`
 is missing and both of these side directories exist, the recovery was interrupted between the two renames.
 
-Group names contain no dot, so a directory with a dot in its name is a side directory. A node never opens a side
-directory, and only the command that wrote it may delete it.
+Group names contain no dot, so a directory with a dot in its name is a side directory. A node never uses the data
+in a side directory, and only the command or the node that wrote it may delete it.
 """
 
 import os
@@ -31,6 +32,8 @@ DAMAGED_SUFFIX, RECOVERED_SUFFIX = ".damaged-", ".recovered-"
 RECOVERING_SUFFIX = ".recovering-"
 #: Suffix of the directory that a restore writes.
 RESTORING_SUFFIX = ".restoring"
+#: Suffix of the directory in which a node receives a backup. The new group identity follows the suffix.
+INCOMING_SUFFIX = ".incoming-"
 
 
 def is_side_directory(directory: Path) -> bool:

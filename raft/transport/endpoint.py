@@ -29,10 +29,10 @@ class Endpoint:
         tls: the TLS settings, or None for plain connections.
     """
 
-    __slots__ = ("_is_encrypted", "_peer", "_tls", "_url")
+    __slots__ = ("_is_encrypted", "_tls", "_url", "peer")
 
     def __init__(self, peer: NodeId, url: str, tls: PeerTls | None) -> None:
-        self._peer = peer
+        self.peer = peer
         self._url = url
         self._tls = tls
         self._is_encrypted = tls is not None
@@ -46,7 +46,7 @@ class Endpoint:
         """The keyword arguments for an aiohttp request to the peer."""
         if self._tls is None or not self._is_encrypted:
             return {}
-        return {"ssl": self._tls.tls.client, "server_hostname": self._peer}
+        return {"ssl": self._tls.tls.client, "server_hostname": self.peer}
 
     def maybe_toggle_tls(self) -> bool:
         """Switches between TLS and plain HTTP after a failed connection, if TLS is optional.

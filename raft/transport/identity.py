@@ -67,7 +67,6 @@ class Identity:
     def request_headers(self) -> dict[str, str]:
         return {
             AUTHORIZATION_HEADER: f"Bearer {self.secret}",
-            NODE_HEADER: self.node,
             ADDRESS_HEADER: self.address,
             KNOWN_HEADER: str(self.known),
             **self.answer_headers(),
@@ -75,7 +74,7 @@ class Identity:
 
     def answer_headers(self) -> dict[str, str]:
         changing = changing_headers(self.lives(), self.cluster.id)
-        return {INCARNATIONS_HEADER: encode_groups(self.incarnations), **changing}
+        return {NODE_HEADER: self.node, INCARNATIONS_HEADER: encode_groups(self.incarnations), **changing}
 
 
 class PeerClaims:

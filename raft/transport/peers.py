@@ -21,7 +21,7 @@ from mufakat_server.common.wire import WireError
 
 from ..core.types import Configuration, NodeId
 from ..driver import TIMEOUTS_TOPIC
-from ..joining import OTHER_CLUSTER, JoinReply, JoinRequest
+from ..joining import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
 from ..node import CONFIGURATION_TOPIC, RaftNode
 from ..payload_refs import Listed
 from ..peer_messages import (
@@ -37,7 +37,7 @@ from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
-from .identity import CLUSTER_HEADER, Identity, PeerClaims, changing_headers, does_reply_count
+from .identity import CLUSTER_HEADER, NODE_HEADER, Identity, PeerClaims, changing_headers, does_reply_count
 from .partition import Partition
 from .stream import SILENCE_MS
 from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
@@ -268,7 +268,10 @@ class JoinClient:
                 body = await response.read()
                 if self._identity.cluster.is_other(response.headers.get(CLUSTER_HEADER, "")):
                     return JoinReply(OTHER_CLUSTER, reason=self._other_cluster(address, response))
-                return decode_admission_reply(body) if response.status == 200 else None
+                reply = decode_admission_reply(body) if response.status == 200 else None
+                # An outdated name may lead to another node, which cannot tell that the wanted node is empty.
+                is_other = response.headers.get(NODE_HEADER, endpoint.peer) != endpoint.peer
+                return None if is_other and reply is not None and reply.verdict == EMPTY else reply
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError, WireError):
             return None
 

@@ -1,12 +1,18 @@
-"""Finds the local cluster for the client commands of the CLI (`mufakat_cli.connection`)."""
+"""Finds a cluster for the client commands of the CLI (`mufakat_cli.connection`)."""
+
+import os
+from collections.abc import Sequence
 
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.reports import NodeReport
-from mufakat_server.common.settings.parsers import join_address
+from mufakat_server.common.hosts import is_loopback, split_authority
+from mufakat_server.common.settings.parsers import join_address, parse_list
+from mufakat_server.services.tools.launcher.access import access
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import NoCluster
 from mufakat_server.services.tools.launcher.home import DOWN
 from mufakat_server.services.tools.launcher.inspection.calls import Calls
+from mufakat_server.services.tools.launcher.remote import node_addresses
 
 
 def find_here() -> ConnectionInfo | None:
@@ -32,3 +38,22 @@ def find_here() -> ConnectionInfo | None:
     access = calls.access
     scheme = "https://" if access.is_encrypted else ""
     return ConnectionInfo(tuple(scheme + join_address(*each) for each in addresses), access.token, access.ca or None)
+
+
+def find_of_node(given: Sequence[str]) -> ConnectionInfo | None:
+    """Returns the cluster of the node whose settings are in the environment, as in a container.
+
+    Returns None if `mufakat up` has a cluster here. Also returns None if one of the `given` addresses is on a host
+    that the settings do not name, so that no other server receives the token.
+    """
+    if LauncherContext.from_environ().home.cluster() is not None:
+        return None
+    listed = node_addresses(os.environ)
+    known = {split_authority(each)[0] for each in (*listed, *parse_list(os.environ.get("MUFAKAT_ALLOWED_HOSTS", "")))}
+    hosts = (split_authority(each.rpartition("://")[2].rstrip("/"))[0] for each in given)
+    if not all(host in known or is_loopback(host) for host in hosts):
+        return None
+    found = access(os.environ)
+    scheme = "https://" if found.is_encrypted else ""
+    addresses = tuple(each if "://" in each else scheme + each for each in given or listed)
+    return ConnectionInfo(addresses, found.token, found.ca or None)

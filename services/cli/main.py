@@ -46,6 +46,7 @@ from mufakat_server.services.tools.launcher.printing import echo
 from mufakat_server.services.tools.launcher.probe import SLOW_PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 
+from . import backups as cli_backups
 from . import members as cli_members
 from . import settings as cli_settings
 from . import storage as cli_storage
@@ -112,14 +113,18 @@ def _help_of(setting: Setting) -> str:
 
 @main.command("serve")
 @ENV_FILE
+@click.option("--check", "is_check", is_flag=True, help="Only check the settings, without the files they name.")
 @_flags_of_settings
-def serve_command(env_file: Path | None, **flags: str | None) -> None:
+def serve_command(env_file: Path | None, is_check: bool, **flags: str | None) -> None:
     """Run one node until SIGTERM or SIGINT.
 
     Each flag can be given as an environment variable instead, which keeps secrets out of the process list.
     """
     check_processes_possible()
     settings, warnings = settings_to_serve(env_file, flags)
+    if is_check:
+        click.echo("\n".join([*warnings, "The settings are valid."]))
+        return
     on_fatal_signals(print_signal)
     # Imported lazily, so that the other commands start fast.
     from mufakat_server.services.app import run_node
@@ -275,8 +280,9 @@ def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool,
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-for _command in (*cli_members.COMMANDS, *cli_settings.COMMANDS, *cli_storage.COMMANDS, *cli_transfer.COMMANDS):
-    main.add_command(_command)
+for _module in (cli_members, cli_settings, cli_backups, cli_storage, cli_transfer):
+    for _command in _module.COMMANDS:
+        main.add_command(_command)
 
 
 if __name__ == "__main__":

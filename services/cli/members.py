@@ -1,9 +1,11 @@
-"""Declares the commands `member list`, `member add`, `member remove` and `scale`."""
+"""Declares the commands `member list`, `member add`, `member remove`, `member set` and `scale`."""
 
+import os
 from collections.abc import Callable
 
 import click
 
+from mufakat_server.services.tools.launcher.commands.member_sets import set_members
 from mufakat_server.services.tools.launcher.commands.members import (
     Target,
     add_member,
@@ -14,21 +16,21 @@ from mufakat_server.services.tools.launcher.commands.members import (
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.printing import echo
 
+from .node_settings import NODE
 from .timeout import TIMEOUT
 
 
 def _target_options(command: Callable[..., None]) -> Callable[..., None]:
     command = click.option("--group", default=None, help="lock, queue or cache. Default: all groups.")(command)
-    return click.option(
-        "--node", "address", default="", metavar="HOST:PORT", help="The node to contact. Default: the local cluster."
-    )(command)
+    return NODE(command)
 
 
 @click.group("member")
 def member_group() -> None:
     """List, add and remove the servers of the cluster.
 
-    If authentication is on, these commands send the admin token. With --node, they read it from MUFAKAT_AUTH_TOKENS.
+    If authentication is on, these commands send the admin token. Except for the cluster of `mufakat up`, they
+    read it from MUFAKAT_AUTH_TOKENS, MUFAKAT_AUTH_TOKENS_FILE or MUFAKAT_TOKEN.
     """
 
 
@@ -59,6 +61,18 @@ def add_command(member: str, where: str, address: str, group: str | None, timeou
 def remove_command(member: str, address: str, group: str | None) -> None:
     """Remove the server ID. A leader transfers its leadership first."""
     remove_member(LauncherContext.from_environ(), Target(address, group), member)
+
+
+@member_group.command("set")
+@click.argument("lists", metavar="ID=HOST:PORT,...", nargs=-1, required=True)
+@click.option("--force", "is_forced", is_flag=True, help="Go on although a member is not ready.")
+def set_command(lists: tuple[str, ...], is_forced: bool) -> None:
+    """Make these servers the members of their groups. Run it before you start, stop or restart servers.
+
+    The command fails unless all members that stay are ready. It then adds the missing servers, which need not run
+    yet, or removes the others. Give one list for each set of servers that host the same groups.
+    """
+    set_members(lists, os.environ, is_forced=is_forced)
 
 
 @click.command("scale")

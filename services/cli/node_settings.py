@@ -20,6 +20,14 @@ ENV_FILE = click.option(
     metavar="FILE",
     help="Read settings from FILE, with lines such as MUFAKAT_NODE_ID=node1. They override the environment.",
 )
+NODE = click.option(
+    "--node",
+    "address",
+    default="",
+    metavar="HOST:PORT",
+    help="The nodes to contact, separated by commas. Default: the cluster of `mufakat up`, or else MUFAKAT_NODES, or "
+    "else MUFAKAT_CLUSTER.",
+)
 
 
 def take_env_file(path: Path) -> EnvFile:

@@ -1,4 +1,4 @@
-"""Implements two operations for the web page: get the time of the last backup, and download a backup by WebSocket.
+"""Implements the operations that get and set the time of the last backup, and the web page's download by WebSocket.
 
 A download link would not work: it cannot carry a token, and the browser may not reach the group's nodes directly.
 """
@@ -6,17 +6,17 @@ A download link would not work: it cannot carry a token, and the browser may not
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from typing import cast
+from typing import Annotated, cast
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused
-from mufakat_server.services.base.api.operation import BY_STREAM, Event, File, Operations, get
-from mufakat_server.services.base.node.last_backup import last_backup_ms
+from mufakat_server.services.base.api.operation import BY_STREAM, Event, File, Operations, get, post
+from mufakat_server.services.base.node.last_backup import last_backup_ms, record_backup
 
-from .groups import GroupQuery, OneGroup, requested_groups
+from .groups import GroupQuery, OneGroup, requested_groups, single_group
 from .maintenance import BackupQuery, backup
 
 #: Maximum size of one part of a backup. Encoded as base64, a part still fits into one ordinary WebSocket frame.
@@ -33,11 +33,15 @@ class LastBackup(Struct):
 
 
 class LastBackups(Answer, kw_only=True):
-    """`groups` maps each Raft group to the last complete backup that this node has sent, or to null. `taken_at` is
-    in seconds since 1970, and `age_s` is the time since then. Both use this node's clock."""
+    """`groups` maps each Raft group to the last backup that this node knows of, or to null. `taken_at` is in seconds
+    since 1970, and `age_s` is the time since then. Both use this node's clock."""
 
     node: str
     groups: dict[str, LastBackup | None]
+
+
+class RecordBody(OneGroup):
+    age_s: Annotated[float, Meta(ge=0, le=86_400 * 365, description="seconds since the backup began")] = 0.0
 
 
 class BackupFile(Struct):
@@ -54,7 +58,7 @@ class BackupPart(Struct):
 
 @operations.answers("node.backups", get("/backups"), example={"group": "lock"})
 async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
-    """Get the time of the last backup that this node has served.
+    """Get the time of the last backup that this node has served or was told about.
 
     Other nodes of the group may have served a later one. The time survives a restart.
     """
@@ -66,6 +70,17 @@ async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
         for group, at_ms in times_ms.items()
     }
     return LastBackups(node=context.node_id, groups=groups)
+
+
+@operations.answers("admin.record_backup", post("/admin/record_backup"), right="admin", example={"group": "lock"})
+async def record(call: Call, body: RecordBody) -> LastBackups:
+    """Tell this node that a backup was stored.
+
+    `mufakat backup` downloads with `record=false`, and calls this at each node when the file is complete.
+    """
+    group = single_group(call, body.group)
+    await record_backup(call.context, group, call.context.environment.wall_ms() - round(body.age_s * 1000))
+    return await last_backups(call, GroupQuery(group))
 
 
 @operations.events(

@@ -38,6 +38,7 @@ from .connections import operations as connection_operations
 from .item_history import operations as item_history_operations
 from .log.operations import operations as log_operations
 from .payload_check import operations as payload_check_operations
+from .restores import operations as restore_operations
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +86,7 @@ OPERATIONS = Table(
         *partitions.operations,
         *maintenance.operations,
         *backup_operations,
+        *restore_operations,
         *payload_check_operations,
         *limits.operations,
         *connection_operations,

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.raft.core.types import Role
-from mufakat_server.services.base.api.advertising import redis_address_for
+from mufakat_server.services.base.api.advertising import redis_address_for, site_for
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
@@ -145,7 +145,8 @@ class Status(Answer, kw_only=True):
     minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host).
     `partition` is as in the response of `/admin/partition`, or null. `partitions_allowed` tells whether the node
     accepts that request. A group's `damaged_payloads` counts the [payloads](storage.md#payload-files) that this node
-    knows to be damaged or missing."""
+    knows to be damaged or missing. `initial_members` has the nodes of `MUFAKAT_CLUSTER`, and `site` the known
+    addresses of each group. `empty` lists the groups in which the node has no data."""
 
     id: str
     node: str
@@ -155,7 +156,10 @@ class Status(Answer, kw_only=True):
     version: str
     uptime_s: float
     members: dict[str, str | None]
+    initial_members: dict[str, str]
+    site: dict[str, list[str]]
     groups: dict[str, GroupStatus]
+    empty: list[str]
     not_ready: dict[str, str]
     refused: dict[str, str]
     too_new: dict[str, str]
@@ -216,7 +220,10 @@ async def status(call: Call, body: NoQuery) -> Status:
         version=VERSION,
         uptime_s=max((each.uptime_ms for each in statuses.values()), default=0) / 1000,
         members=members_of(context, statuses.values()),
+        initial_members=context.settings.initial_members,
+        site={group: list(addresses) for group, addresses in site_for(context.settings, call.authority).items()},
         groups={group: _group_status(context, group, each) for group, each in statuses.items()},
+        empty=[group for group, node in _nodes(context) if not node.admitted],
         not_ready=_reasons_not_ready(context),
         refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
         too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},

@@ -20,8 +20,10 @@ from mufakat_server.common.threads import on_thread_error
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.storage import DataDirectoryGone, StorageError
 from mufakat_server.raft.storage.recovery import gc_paused
+from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.damaged import note_release
 from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE, CannotListen, advice_for, describe
+from mufakat_server.services.base.node.incoming_restores import IncomingRestores
 from mufakat_server.services.base.version import VERSION
 
 from .last_run import SIGNAL_CODE_BASE, Run, load_run, oom_kills, save_run
@@ -112,18 +114,34 @@ class Process:
         on_hangup(reopen_log_file, on_closed=on_closed)
         lock = self._take_directory()
         self._open_audit_log()
+        while True:
+            failure = await self._serve_once(lock, stop)
+            if failure is not None:
+                return failure
+            if self._stop_reason:
+                lock.leave(self._run.started)
+                return None
+            stop.clear()
+
+    async def _serve_once(self, lock: ProcessFile, stop: asyncio.Event) -> BaseException | None:
+        """Runs the node until `stop` is set. The end of a restore sets it too, without a `_stop_reason`."""
+        restores = IncomingRestores(self._settings, restart=stop.set)
+        await asyncio.to_thread(restores.delete_leftovers)
         tasks = {"watch the data directory": partial(_watch_directory, lock), "watch the threads": _watch_threads}
         with contextlib.ExitStack() as start:
             start.enter_context(gc_paused())
             start.callback(asyncio.create_task(log_reading(logger.warning), name="log reading progress").cancel)
 
+            def on_made(context: NodeContext) -> None:
+                context.parts[IncomingRestores] = restores
+
             def on_serving() -> None:
                 start.close()
                 freeze_garbage()
 
-            failure = await self._serve(stop, extra_tasks=tasks, on_serving=on_serving)
+            failure = await self._serve(stop, extra_tasks=tasks, on_made=on_made, on_serving=on_serving)
         if failure is None:
-            lock.leave(self._run.started)
+            await restores.close()
         return failure
 
     def _take_directory(self) -> ProcessFile:

@@ -23,6 +23,7 @@ from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.cli.node_settings import take_env_file
 from mufakat_server.services.tools.launcher.access import own_address
 from mufakat_server.services.tools.launcher.backends.containers import OTHER_VOLUMES
+from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from tests.cluster.doc_runner import DocRunner
 from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, is_ready, wait_until
 from tests.helpers import code_blocks
@@ -97,6 +98,12 @@ def back_up(settings: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "", ""), "cron sends a mail of what it says"
 
 
+def backed_up(folder: Path) -> set[str]:
+    """Returns the groups of the only backup in the folder."""
+    (file,) = folder.iterdir()
+    return {each.head.group for each in verify_all(file)}
+
+
 def is_healthy(environ: dict[str, str]) -> bool:
     """Runs the health check of the Dockerfile in the given environment."""
     image = (ROOT / "docker" / "Dockerfile").read_text("utf-8")
@@ -164,7 +171,7 @@ def test_single_host_container_uses_documented_settings_and_few_privileges():
 def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
     port = free_node_port()
     with contextlib.ExitStack() as nodes:
-        for number in (1, 2):  # According to the page, two nodes are enough to start.
+        for number in (1, 2, 3):
             command, environ = started_by_systemd(settings_of(number, port, tmp_path))
             node = nodes.enter_context(subprocess.Popen(command, cwd=ROOT, env=environ, stderr=subprocess.DEVNULL))
             nodes.callback(node.kill)
@@ -172,10 +179,10 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
         wait_until(lambda: is_ready(port))
 
         assert is_healthy({"MUFAKAT_LISTEN_HOST": "127.0.0.1", "MUFAKAT_CLIENT_PORT": str(port)})
-        assert not is_healthy({"MUFAKAT_LISTEN_HOST": "127.0.0.3", "MUFAKAT_CLIENT_PORT": str(port)})
+        assert not is_healthy({"MUFAKAT_LISTEN_HOST": "127.0.0.4", "MUFAKAT_CLIENT_PORT": str(port)})
 
         back_up(tmp_path / "1.env")
-        assert len(list((tmp_path / "backups").glob("lock.[1-7]"))) == 1
+        assert backed_up(tmp_path / "backups") == set(GROUP_PORTS)
 
         environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": "and-this-as-well"}
         with DocRunner(environ, {"8000": str(port)}) as reader:
@@ -200,6 +207,6 @@ def test_documented_separated_topology_serves_all_services_through_one_address(t
             client.cache().put("answer", 42)
         with redis.Redis("127.0.0.1", 6380 + offset, password="and-this-as-well") as cache:
             assert cache.get("answer") == b"42"
-        back_up(tmp_path / "host1" / "mufakat-$group.env")
+        back_up(tmp_path / "host1" / "mufakat-queue.env")
 
-        assert {file.stem for file in (tmp_path / "host1" / "backups").iterdir()} == set(GROUP_PORTS)
+        assert backed_up(tmp_path / "host1" / "backups") == set(GROUP_PORTS)

@@ -167,7 +167,7 @@ def test_certificate_paths_expand_the_node_placeholder():
 
 def test_the_settings_table_documents_every_field():
     """The docs and the command line flags are generated from this table."""
-    assert list(Settings.__dataclass_fields__) == [*(setting.field for setting in SETTINGS), "given"]
+    assert list(Settings.__dataclass_fields__) == [*(setting.field for setting in SETTINGS), "is_added", "given"]
     assert all(setting.doc.endswith(".") for setting in SETTINGS)
     assert all(setting.variable == f"MUFAKAT_{setting.field.upper()}" for setting in SETTINGS)
 

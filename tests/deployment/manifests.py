@@ -24,9 +24,9 @@ KUBERNETES = ROOT / "docker" / "kubernetes"
 KUBECTL_MINOR_MIN = 22
 
 *_awake, _asleep, _watching = (
-    text.replace("mufakat/docker/kubernetes/", "") for text in code_blocks("kubernetes.md", "yaml")
+    text.replace("mufakat/docker/kubernetes/", "") for text in code_blocks("kustomize.md", "yaml")
 )
-#: The complete kustomization.yaml of a user who follows all of docs/kubernetes.md.
+#: The complete kustomization.yaml of a user who follows all of docs/kustomize.md.
 OWN = "".join(_awake)
 #: The same file while the pods sleep for a restore.
 OWN_ASLEEP = OWN + _asleep
@@ -124,7 +124,9 @@ def environment(
     named: dict[str, str] = {}
     for variable in container.get("env", ()):
         text = variable.get("value", "")
-        if "valueFrom" in variable:
+        if key := variable.get("valueFrom", {}).get("configMapKeyRef"):
+            text = kept.get(key["name"], {}).get(key["key"], "")
+        elif "valueFrom" in variable:
             text = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
         named[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda use: named.get(use[1], use[0]), text)
     return {**found, **named}

@@ -1,5 +1,6 @@
 """Tests that the manifests in docker/kubernetes are valid and give the nodes the correct settings."""
 
+import re
 import subprocess
 
 import kubernetes_validate
@@ -177,7 +178,15 @@ def test_custom_overlay_from_the_docs_reaches_the_pods():
     assert (pods["metadata"]["namespace"], pods["spec"]["replicas"]) == ("apps", 5)
     assert pods["spec"]["template"]["spec"]["containers"][0]["image"] == "registry.example.org/mufakat:0.1.0"
     settings = settings_of(manifests, "mufakat", 0)
-    assert (settings.join, settings.tls_key) == (True, "/certs/mufakat-0.key")
+    assert (settings.bootstrap, settings.tls_key) == ("all", "/certs/mufakat-0.key")
+
+
+def test_allowed_hosts_of_the_settings_are_added_to_those_of_the_pod():
+    generated = "configMapGenerator: [{name: mufakat-settings, literals: ['MUFAKAT_ALLOWED_HOSTS=a.example.org,b']}]"
+
+    settings = settings_of(rendered("hosts", f"resources: [../combined]\n{generated}"), "mufakat", 0)
+
+    assert {"a.example.org", "b", "mufakat.apps.svc"} <= {*settings.allowed_hosts}
 
 
 def test_sleeping_pods_differ_only_in_their_command_and_have_no_probes():
@@ -202,6 +211,15 @@ def test_pod_monitor_selects_the_pods_with_the_job_name_that_the_rules_use():
     assert labels[monitor["spec"]["jobLabel"]] == "mufakat"
     (asked,) = monitor["spec"]["podMetricsEndpoints"]
     assert asked["port"] in {port["name"] for port in pods["spec"]["containers"][0]["ports"]}
+
+
+def test_each_cluster_gets_its_own_label_in_prometheus():
+    (monitor,) = of_kind(rendered("monitoring"), "PodMonitor").values()
+    rule = monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0]
+
+    labels = [re.fullmatch(rule["regex"], rule["separator"].join(("apps", own)))[1] for own in ("", "a")]
+
+    assert (rule["targetLabel"], labels) == ("cluster", ["apps", "apps/a"])
 
 
 def test_prometheus_scrapes_pods_over_tls_as_documented():

@@ -246,6 +246,19 @@ def test_disk_is_slow():
             alerts.after(2, alert("FsyncSlow", instance=slow.name, group="lock"))
 
 
+def test_backup_is_overdue_until_one_node_knows_of_a_new_one():
+    with recorded("lock", MUFAKAT_BACKUP_AGE_HOURS_MAX="1") as (world, alerts):
+        # The clock of `promtool` starts in 1970.
+        for node in world.nodes.values():
+            node.wall_beginning_us = 60_000_000 - node.clock.boottime_us(world.loop.now_us)
+            world.run(post(world, node.name, "/admin/record_backup", group="lock"))
+        alerts.after(64)
+        alerts.after(3, alert("BackupTooOld", group="lock"))
+
+        world.run(post(world, "n2", "/admin/record_backup", group="lock"))
+        alerts.after(2)
+
+
 def test_certificate_enters_its_last_two_weeks(tmp_path, monkeypatch):
     """The clock of `promtool` starts in 1970."""
     # The simulated network has no TLS, so the node loads its certificate and then listens without it.

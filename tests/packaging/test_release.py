@@ -10,7 +10,7 @@ from packaging.version import Version
 
 from release import image, licences, steps
 from release.commands import ReleaseError, run
-from release.numbering import PAGES, VERSION_FILE
+from release.numbering import CHART, PAGES, VERSION_FILE
 from release.report import write_checksums
 from release.repository import plan_release
 from tests.packaging.test_versions import ROOT, commit, make_clone, version_of
@@ -34,7 +34,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
     monkeypatch.setenv("MAMBA", "true")
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
-    run("git", "tag", "v90.9.0", cwd=make_clone(tmp_path, ".gitignore", VERSION_FILE, *PAGES))
+    run("git", "tag", "v90.9.0", cwd=make_clone(tmp_path, ".gitignore", VERSION_FILE, CHART, *PAGES))
     return tmp_path
 
 
@@ -80,6 +80,7 @@ def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
     assert "v90.10.0" == run("git", "describe", "--dirty", cwd=clone)
     assert "90.10.0" == version_of(clone) == (clone / "dist/90.10.0/package").read_text()
     assert all("The version is 90.10.0." in (clone / page).read_text() for page in PAGES)
+    assert "\nversion: 90.10.0\n" in (clone / CHART).read_text()
     assert "package: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
     assert Version("90.10.0") < Version(commit(clone, int(time.time()) + 60)) < Version("90.10.1")
 

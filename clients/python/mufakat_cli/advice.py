@@ -6,6 +6,8 @@ Messages are written with `mufakat` commands in backticks. The user may have ano
     `mufakat up --mode local`    `make up MODE=local`
     `mufakat logs node2`         `make logs NODE=node2`        `docker compose logs node2`
     `mufakat watch`              `.venv/bin/mufakat watch`     `docker compose exec node1 mufakat watch`
+
+In a pod, these become `kubectl -n apps logs node2` and `kubectl -n apps exec node1 -- mufakat watch`.
 """
 
 import os
@@ -17,8 +19,9 @@ from collections.abc import Iterable
 
 from . import COMMANDS
 
-#: The Makefile sets this variable to "make", and a compose file to its `docker compose` command. The name begins
-#: with an underscore, because the nodes of older images reject unknown variables that begin with MUFAKAT_.
+#: The Makefile sets this variable to "make", a compose file to its `docker compose` command, and a pod to its
+#: `kubectl` command. The name begins with an underscore, because the nodes of older images reject unknown
+#: variables that begin with MUFAKAT_.
 CALLER_VARIABLE = "_MUFAKAT_CALLER"
 
 #: The make variable of each flag.
@@ -59,6 +62,16 @@ def is_make() -> bool:
     return os.environ.get(CALLER_VARIABLE) == "make"
 
 
+def is_kubernetes() -> bool:
+    """Returns True if this program runs in a pod of the project's manifests."""
+    return os.environ.get(CALLER_VARIABLE, "").startswith("kubectl")
+
+
+def kubectl(arguments: str) -> str:
+    """Returns a command for the pod's namespace, in backticks."""
+    return f"`{os.environ[CALLER_VARIABLE]} {arguments}`"
+
+
 def command_line(arguments: str) -> str:
     """Returns what the user types to run `mufakat` with these arguments."""
     name, _, rest = arguments.partition(" ")
@@ -70,6 +83,12 @@ def command_line(arguments: str) -> str:
             return f"{caller} {arguments}"
         if name in COMMANDS and (service := os.environ.get("MUFAKAT_NODE_ID")):
             return f"{caller} exec {service} mufakat {arguments}"
+    if is_kubernetes():
+        if name == "logs" and rest:
+            return f"{caller} {arguments}"
+        # The pod of a Job is no node, so it names the first member.
+        pod = os.environ.get("MUFAKAT_NODE_ID") or os.environ.get("MUFAKAT_CLUSTER", "").partition("=")[0]
+        return f"{caller} exec {pod} -- mufakat {arguments}"
     return f"{program()} {arguments}"
 
 

@@ -1,10 +1,12 @@
 """Finds the cluster for a command and sends requests to it.
 
-`--node` or MUFAKAT_NODES gives the addresses. Without them, the command uses the cluster on this host. Requests go
-through the client library, which retries them and finds the nodes that can serve them.
+`--node` or MUFAKAT_NODES gives the addresses. Without them, the command uses the cluster on this host, or the
+settings of a node in its environment. Requests go through the client library, which retries them and finds the nodes
+that can serve them.
 """
 
 import functools
+import os
 import shlex
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
@@ -22,8 +24,8 @@ if TYPE_CHECKING:
 
     from mufakat import Client, MufakatError
 
-#: The entry point group in which the server package registers two functions. The function `here` returns the
-#: `ConnectionInfo` of the cluster on this host, or None. `examine` checks a data directory for `mufakat doctor`.
+#: The entry point group in which the server package registers three functions. `here` and `node` implement
+#: `find_here` and `find_of_node`. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
 #: Timeout of a request. It covers an election. If the request asks to wait, as for a lock, that time is added.
 TIMEOUT_SECONDS = 5.0
@@ -55,6 +57,18 @@ def find_here() -> ConnectionInfo | None:
     for each in entry_points(group=GROUP, name="here"):
         find: Callable[[], ConnectionInfo | None] = each.load()
         return find()
+    return None
+
+
+def find_of_node(given: tuple[str, ...] = ()) -> ConnectionInfo | None:
+    """Returns the cluster of the node whose settings are in the environment, if it has the `given` addresses."""
+    if not os.environ.get("MUFAKAT_CLUSTER", "").strip():
+        return None
+    from importlib.metadata import entry_points
+
+    for each in entry_points(group=GROUP, name="node"):
+        find: Callable[[list[str]], ConnectionInfo | None] = each.load()
+        return find([address.strip() for text in given for address in text.split(",") if address.strip()])
     return None
 
 
@@ -103,7 +117,7 @@ class Cluster:
         # Imported late, so that `--help` stays fast.
         from mufakat._arguments import addresses_of, ssl_context_for, token_of
 
-        here = None if self._nodes else find_here()
+        here = find_of_node(self._nodes) or (None if self._nodes else find_here())
         if here is None and not self._nodes:
             how = "--node http://HOST:PORT, or MUFAKAT_NODES in the environment."
             if not has_server():

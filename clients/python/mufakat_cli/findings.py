@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
+from .advice import is_kubernetes, kubectl
 from .output import in_bytes, seconds
 from .reports import NodeReport, describe_partition, describe_too_old, groups_losing_majority, isolated
 from .site import Member, NodeResponses, NoResponse, leader_of, members_of, reports_of
@@ -173,7 +174,9 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
         has_begun = any(member.known and member.known.last_index for member in voters)
         here = [member for member in voters if member.state != "away"]
         lost = [member.node for member in here if not member.known or (has_begun and not member.known.last_index)]
-        if voters and 2 * (len(here) - len(lost)) <= len(voters):
+        if waiting := next((member.why for member in hosts if "MUFAKAT_BOOTSTRAP" in member.why), ""):
+            yield Finding(f"`{group}` rejects all requests: {waiting}.")
+        elif voters and 2 * (len(here) - len(lost)) <= len(voters):
             count = len(voters)
             why = f"{len(here)} of {count} nodes are running, but a majority is required"
             if lost:
@@ -199,6 +202,11 @@ def _nodes_down(
             if node in learners:
                 # A learner that does not respond may have been added with a wrong address, so mention that too.
                 advice = f"Start it. {_address_advice(node, responses)}"
+            if is_kubernetes():
+                advice = (
+                    f"{kubectl(f'describe pod {node}')} shows why. If scaling down has deleted the pod, it still "
+                    f"counts for the majority: run `mufakat member remove {node}`."
+                )
             if _overloaded(responses):
                 advice += " If it shares a host with an overloaded node, it may only be slow."
             yield Finding(f"{node} {response.why}.", advice)

@@ -42,6 +42,8 @@ class GroupReport(Struct, frozen=True):
     #: `known` is the highest one that this node supports. Each is 0 if the node does not report it.
     version: int = 0
     known: int = 0
+    #: The group identity, if the node knows it.
+    life: str | None = None
 
     def membership_of(self, node_id: str) -> str:
         return "voter" if node_id in self.voters else "learner" if node_id in self.learners else "none"
@@ -96,6 +98,11 @@ class NodeReport(Struct, frozen=True):
     too_new: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
+    #: The nodes of MUFAKAT_CLUSTER, and the addresses of each group. Both are empty for older releases.
+    initial_members: dict[str, str] = {}
+    site: dict[str, list[str]] = {}
+    #: The groups in which the node has no data.
+    empty: tuple[str, ...] = ()
 
     @property
     def needed_releases(self) -> dict[str, str]:

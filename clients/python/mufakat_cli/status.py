@@ -1,7 +1,7 @@
 """The `mufakat status` command, which shows the state of a cluster as seen through its API.
 
-If no address is given and the server package is installed, the server's `status` command runs instead, because it
-also knows the local processes. Both commands print the same rows and the same JSON document.
+For the cluster of `mufakat up`, the server's `status` command runs instead, because it also knows the local
+processes. Both commands print the same rows and the same JSON document.
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from .advice import advice
-from .connection import Cluster, with_cluster_and_json
+from .connection import Cluster, find_of_node, with_cluster_and_json
 from .live import repeat, watch_option
 from .output import print_table, visible
 from .reports import NodeReport, describe_partition, isolated, status_cells, status_of_node
@@ -30,7 +30,7 @@ def command(cluster: Cluster, find_server: Callable[[], click.Group | None], *, 
 
     If neither --node nor MUFAKAT_NODES is set, show the cluster on this host, with its processes.
     """
-    if not cluster.has_addresses and (server := find_server()) is not None:
+    if not cluster.has_addresses and find_of_node() is None and (server := find_server()) is not None:
         given = ["--watch"] * watch + ["--json"] * cluster.is_json
         server.main(["status", *given], prog_name="mufakat")
     repeat(

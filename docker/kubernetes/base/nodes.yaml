@@ -1,4 +1,5 @@
 # The nodes that host one set of Raft groups. Each node is a pod with a stable name and a persistent volume.
+# The Helm chart also builds its resources from the files in this folder (../templates).
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -53,11 +54,14 @@ spec:
       containers:
         - name: mufakat
           image: mufakat:local
-          # The shell applies a default. An entry of `env` would override the value in mufakat-settings.
+          # An entry of `env` overrides the value in mufakat-settings, so the shell combines the two.
           command:
             - sh
             - -c
-            - export MUFAKAT_REDIS_SITE="${MUFAKAT_REDIS_SITE-$DEFAULT_REDIS_SITE}"; exec "$@"
+            - |
+              export MUFAKAT_REDIS_SITE="${MUFAKAT_REDIS_SITE-$DEFAULT_REDIS_SITE}"
+              export MUFAKAT_ALLOWED_HOSTS="$MUFAKAT_ALLOWED_HOSTS${MORE_ALLOWED_HOSTS:+,$MORE_ALLOWED_HOSTS}"
+              exec "$@"
             - sh
             - mufakat
             - serve
@@ -125,6 +129,15 @@ spec:
                 $(SET)-2=$(SET)-2.$(PEERS).$(NAMESPACE).svc:6380"
             - name: MUFAKAT_DATA_DIR
               value: /var/lib/mufakat
+            - name: MORE_ALLOWED_HOSTS
+              valueFrom:
+                configMapKeyRef:
+                  name: mufakat-settings
+                  key: MUFAKAT_ALLOWED_HOSTS
+                  optional: true
+            # Makes `mufakat` commands in the pod give their advice as kubectl commands.
+            - name: _MUFAKAT_CALLER
+              value: kubectl -n $(NAMESPACE)
           # A node reads its log before it listens, and a large log takes longer. The probe allows 30 minutes.
           startupProbe:
             httpGet:
@@ -152,7 +165,8 @@ spec:
             timeoutSeconds: 1
             failureThreshold: 3
           # There is no CPU limit, because a throttled node delays the requests of its clients. The memory covers
-          # the limits of all three groups (docs/limits.md), plus space for a snapshot.
+          # the limits of all three groups (docs/limits.md), plus space for a snapshot. A higher request could keep
+          # the pods of an existing cluster from being scheduled, so docs/kustomize.md sets it for new ones.
           resources:
             requests:
               cpu: 500m

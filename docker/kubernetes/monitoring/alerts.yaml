@@ -241,6 +241,17 @@ spec:
             runbook: docs/monitoring.md#mufakatcertificateends
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatCertificateEnds"
 
+        # Only nodes with MUFAKAT_BACKUP_AGE_HOURS_MAX have this metric. A node may have missed the last backup.
+        - alert: MufakatBackupTooOld
+          expr: time() - max by (cluster, group) (mufakat_backup_due_timestamp_seconds) > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The group {{ $labels.group }} has no recent backup
+            description: "A backup is overdue by {{ $value | humanizeDuration }}."
+            runbook: docs/monitoring.md#mufakatbackuptooold
+            runbook_url: "{{ $externalURL }}/alerts?search=MufakatBackupTooOld"
+
         # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
         # normal. MufakatQueueFull covers the limits for all messages.
         - alert: MufakatLimitNear

@@ -19,7 +19,11 @@ spec:
           name: mufakat-scrape
           key: token
       relabelings:
+        # Each cluster needs its own value, or a healthy cluster would hide the alerts of another. The value is the
+        # namespace, followed by the pod's label `cluster` if it has one.
         - targetLabel: cluster
-          replacement: mufakat
+          sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_label_cluster]
+          separator: /
+          regex: (.*[^/])/?
         - targetLabel: instance
           sourceLabels: [__meta_kubernetes_pod_name]

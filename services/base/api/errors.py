@@ -143,6 +143,10 @@ REFUSALS: dict[str, ErrorSpec] = {
         409, "This membership change is not possible. `GET /admin/members` lists the current members.",
         "The membership change is not possible. `detail` gives the reason.", facts=Membership,
     ),
+    "restore_refused": ErrorSpec(
+        409, "This node cannot restore the backup. Use `mufakat restore` with nodes that have no data.",
+        "The node cannot restore the backup, for example because it has data. `detail` gives the reason.",
+    ),
     "transfer_failed": ErrorSpec(
         409, "The leadership did not move to the requested node. `GET /health` shows the leader.",
         "The leadership did not move to the requested node. `detail` gives the reason.",

@@ -119,11 +119,8 @@ class Operation:
     has_head: bool
     #: The function that implements the operation. It takes a `Call` and a body.
     carry_out: Callable[[Any, Any], Any]
-
-    @property
-    def is_audited(self) -> bool:
-        """True for an administrative operation that changes something or hands out data."""
-        return self.right == "admin" and (self.at.method != GET or self.kind is Kind.FILE)
+    #: By default, true for an administrative operation that changes something or hands out data.
+    is_audited: bool
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -150,11 +147,14 @@ class Operations:
     def answers(
         self, name: str, at: Path, *, example: Mapping[str, Any] = MappingProxyType({}),
         refuses: Iterable[str] = (), right: Right | None = None, has_head: bool = True,
-        media_types: Iterable[str] = (),
+        media_types: Iterable[str] = (), is_audited: bool = True,
     ) -> Callable[[Answering], Answering]:  # fmt: skip
         """Registers a coroutine as an operation with one response. `right` defaults to `default_role` of the
         method. Set `media_types` if the operation can return a `Text`."""
-        return self._row(name, at, Kind.ANSWER, example, refuses, right, has_head=has_head, media_types=media_types)
+        return self._row(
+            name, at, Kind.ANSWER, example, refuses, right, has_head=has_head, media_types=media_types,
+            is_audited=is_audited,
+        )  # fmt: skip
 
     def events(
         self, name: str, at: Path, *, of: Mapping[str, type[Struct]], example: Mapping[str, Any],
@@ -174,7 +174,7 @@ class Operations:
     def _row(
         self, name: str, at: Path, kind: Kind, example: Mapping[str, Any], refuses: Iterable[str],
         right: Right | None = None, *, has_head: bool = False, media_types: Iterable[str] = (),
-        events: Mapping[str, type[Struct]] = MappingProxyType({}),
+        events: Mapping[str, type[Struct]] = MappingProxyType({}), is_audited: bool = True,
     ) -> Callable[[Any], Any]:  # fmt: skip
         def add(carry_out: Any) -> Any:
             assert name not in self._rows, f"the operation {name} is registered twice"
@@ -198,6 +198,7 @@ class Operations:
                 text=text,
                 has_head=has_head and at.method == GET,
                 carry_out=carry_out,
+                is_audited=is_audited and right == "admin" and (at.method != GET or kind is Kind.FILE),
             )
             return carry_out
 

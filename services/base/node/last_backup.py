@@ -1,4 +1,4 @@
-"""Records when this node last sent a complete backup of a group, in the file LAST_BACKUP of the group's folder.
+"""Records when the last backup of a group was taken, in the file LAST_BACKUP of the group's folder.
 
 The file only informs operators. A node starts without it, and older releases ignore it. It is stored next to the
 log of the Raft group, so it disappears when the group's data is restored from a backup or moved aside.
@@ -6,9 +6,12 @@ log of the Raft group, so it disappears when the group's data is restored from a
 
 import asyncio
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.telemetry.metric_families import Row
+from mufakat_server.raft.group_identity import is_life, made_us
 from mufakat_server.raft.storage.errors import CorruptStorage
 from mufakat_server.raft.storage.incarnation import read_line, write_line
 
@@ -21,14 +24,20 @@ _TIME = re.compile(rb"[0-9]{1,15}")
 logger = get_logger("services.node.last_backup")
 
 
-class _Writing(asyncio.Lock):
-    """Serializes the writes, because they use the same temporary file."""
+class _LastBackups:
+    def __init__(self) -> None:
+        #: Serializes the writes, because they use the same temporary file.
+        self.writing = asyncio.Lock()
+        #: A copy of the times by group, so that a scrape does not wait for the disk.
+        self.taken_ms: dict[str, int] = {}
 
 
 async def record_backup(context: NodeContext, group: str, taken_ms: int) -> None:
     """Stores the time of a backup. A disk error is only logged, because the backup itself is complete."""
+    last = context.parts.setdefault(_LastBackups, _LastBackups())
+    last.taken_ms[group] = taken_ms
     try:
-        async with context.parts.setdefault(_Writing, _Writing()):
+        async with last.writing:
             await asyncio.to_thread(write_line, context.environment.files, _path(context, group), str(taken_ms))
     except OSError as error:
         logger.warning("the time of the backup cannot be stored", group=group, error=str(error))
@@ -41,6 +50,23 @@ async def last_backup_ms(context: NodeContext, group: str) -> int | None:
     except (CorruptStorage, OSError):
         return None
     return int(line) if line else None
+
+
+async def watch_backups(context: NodeContext) -> None:
+    """Exports when the next backup of each group is due. Before the first backup, the group's creation counts."""
+    allowed_s = context.settings.backup_age_hours_max * 3_600
+    if not allowed_s:
+        return
+    taken_ms = context.parts.setdefault(_LastBackups, _LastBackups()).taken_ms
+    for group in context.nodes:
+        taken_ms[group] = await last_backup_ms(context, group) or 0
+
+    def due() -> Iterator[Row]:
+        for group, node in context.nodes.items():
+            if since_ms := taken_ms[group] or (made_us(node.life) // 1_000 if is_life(node.life) else 0):
+                yield (group,), since_ms / 1_000 + allowed_s
+
+    context.metrics.mufakat_backup_due_timestamp_seconds.watch(due)
 
 
 def _path(context: NodeContext, group: str) -> Path:

@@ -151,6 +151,7 @@ def access_to(text: str, environ: Mapping[str, str]) -> tuple[tuple[str, int], A
     TLS is used if the address starts with `https://`, or if it has no scheme and a certificate or CA is configured.
     """
     found = access(environ)
+    found = replace(found, token=found.token or environ.get("MUFAKAT_TOKEN", "").strip() or None)
     for scheme, is_encrypted in _SCHEMES.items():
         if text.startswith(scheme):
             return address_of(text.removeprefix(scheme).rstrip("/")), replace(found, is_encrypted=is_encrypted)

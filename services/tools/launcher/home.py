@@ -26,6 +26,7 @@ from pathlib import Path
 
 import msgspec
 
+from mufakat_cli.advice import is_kubernetes, kubectl
 from mufakat_server.common.settings.config import CLUSTER_SECRET_LENGTH_MIN, PEER_PORT_OFFSET
 from mufakat_server.common.settings.parsers import SettingsError, parse_folder
 from mufakat_server.common.settings.placeholders import check_secrets
@@ -274,6 +275,11 @@ class Home:
             return (
                 f"No cluster is recorded as up in {self.root}, but nodes are running there ({named}). `mufakat down` "
                 "stops them, and `mufakat up` starts them again."
+            )
+        if is_kubernetes():
+            return (
+                f"This command is for a cluster on one host. Manage pods with Helm or kubectl: {kubectl('get pods')} "
+                f"lists them, {kubectl('logs POD')} shows a log, and {kubectl('delete pod POD')} restarts one."
             )
         return (
             f"No cluster is up in {self.root}. Start one with `mufakat up`. If your cluster is in another place, set "

@@ -36,6 +36,7 @@ from mufakat_server.raft.storage.checking import Progress, no_progress
 from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, copy_ownership, publish, real
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.operations.catalogue import SERVICES
 
 from .disks import loaded_machine
@@ -127,7 +128,6 @@ def load_backup(source: Path | Backup, *, life: str = "", has_begun: bool = Fals
         OSError: the file cannot be read.
     """
     backup = source if isinstance(source, Backup) else verify_backup(source)
-    path = backup.path
     life = life or restored_life(backup.checksum)
     if not is_restored_from(life, backup.checksum):
         raise RestoreRefused(
@@ -141,14 +141,19 @@ def load_backup(source: Path | Backup, *, life: str = "", has_begun: bool = Fals
         )
     jump = CounterJump.since(backup.head.taken_ms * 1_000, life)
     index = jump.index(backup.meta.index)
-    name = backup.head.group
-    if name not in SERVICES:
-        raise CorruptSnapshot(str(path), 0, f"it belongs to the unknown group {name!r}")
-    begins = VERSION_0 if backup.head.is_version0 else FIRST_VERSION
-    machine = loaded_machine(name, backup_chunks(path), str(path), begins=begins)
+    machine = machine_of(backup)
     machine.leave_version0()
     machine.inner.skip_numbers(jump.skipped, jump.floor)
     return RestorableGroup(backup, tuple(machine.snapshot()), life, index, payloads_of(machine).manifest)
+
+
+def machine_of(backup: Backup) -> ReplicatedMachine:
+    """Returns the state of a verified backup. Raises like `load_backup`."""
+    name, path = backup.head.group, backup.path
+    if name not in SERVICES:
+        raise CorruptSnapshot(str(path), 0, f"it belongs to the unknown group {name!r}")
+    begins = VERSION_0 if backup.head.is_version0 else FIRST_VERSION
+    return loaded_machine(name, backup_chunks(path, backup.span), str(path), begins=begins)
 
 
 def _utc(us: int) -> str:
@@ -212,7 +217,7 @@ def _write_payloads(group: RestorableGroup, directories: Sequence[Path], progres
     done, total = 0, bytes_of(listed_in_all(group.backup.manifest))
     with ExitStack() as stack:
         storages = [stack.enter_context(closing(open_storage(each)[0])) for each in directories]
-        for payloads in in_files(backup_payloads(group.backup.path)):
+        for payloads in in_files(backup_payloads(group.backup.path, group.backup.span)):
             for storage in storages:
                 storage.payloads.add(payloads)
             done += sum([len(each.data) for each in payloads])

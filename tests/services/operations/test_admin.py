@@ -46,7 +46,8 @@ def make_node(
     )  # fmt: skip
     machine = ReplicatedMachine(SERVICES["lock"].machine)
     machine.version = 3
-    return SimpleNamespace(group=group, status=lambda: found, machine=machine, payloads=SimpleNamespace(damaged=0))
+    payloads = SimpleNamespace(damaged=0)
+    return SimpleNamespace(group=group, status=lambda: found, machine=machine, payloads=payloads, admitted=True)
 
 
 def make_app(*nodes, **overrides) -> web.Application:

@@ -82,7 +82,7 @@ def test_a_segment_that_is_a_folder_gives_a_short_error(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "problem"),
     [
-        (["backup", "x.backup"], "Specify the group with `--group`."),
+        (["backup", "--keep", "7", "x.backup"], "--keep needs an existing folder"),
         (["backup", "--group", "lock", "--id", "node1", "x.backup"], "--id requires --data-dir."),
         (["backup", "--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node is for a running node"),
         (["backup", "--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is not a node id"),

@@ -34,7 +34,7 @@ def test_the_backup_includes_the_snapshot_and_all_later_entries(group, snapshot_
         os.utime(path, (1_600_000_000, 1_600_000_000))
     before = content_of(data)
 
-    backup = back_up_disk(data, "", file)
+    (backup,) = back_up_disk(data, "", file)
 
     assert content_of(data) == before
     assert (backup.head.group, backup.head.node, backup.head.taken_ms) == (group, "offline", 1_600_000_000_000)
@@ -64,7 +64,7 @@ def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_pat
         assert "This backup contains the state of one disk. It may lack writes that only other nodes" in told(result)
 
 
-def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path):
+def test_a_wrong_group_is_a_usage_error(tmp_path):
     data, file = tmp_path / "data", tmp_path / "a.backup"
     for group in ("lock", "queue"):
         write_disk(data / group, group)
@@ -72,7 +72,6 @@ def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path):
     write_disk(data / "queue.damaged-20260131T120000", "queue")
 
     for root, group, problem in (
-        (data, "", r"holds the groups lock, queue: choose one with `--group`"),
         (data, "cache", r"has no data of the group cache"),
         (data, "locks", r"There is no group 'locks'; the groups are lock, queue, cache"),
         (data / "lock", "queue", r"lock belongs to the group lock, not queue"),
@@ -83,9 +82,9 @@ def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path):
             back_up_disk(root, group, file)
     assert not file.exists()
 
-    assert back_up_disk(data, "queue", file).head.group == "queue"
-    assert back_up_disk(tmp_path / "copy", "lock", file).head.group == "lock"
-    assert back_up_disk(data / "queue.damaged-20260131T120000", "", file).head.group == "queue"
+    assert back_up_disk(data, "queue", file)[0].head.group == "queue"
+    assert back_up_disk(tmp_path / "copy", "lock", file)[0].head.group == "lock"
+    assert back_up_disk(data / "queue.damaged-20260131T120000", "", file)[0].head.group == "queue"
 
 
 @pytest.mark.parametrize(

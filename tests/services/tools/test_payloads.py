@@ -58,7 +58,7 @@ def recover(disk):
 def test_an_offline_backup_and_its_restore_carry_the_payloads_of_files_and_log(disk, tmp_path):
     before = content_of(disk.directory)
 
-    backup = back_up_disk(disk.directory, "", tmp_path / "a.backup")
+    (backup,) = back_up_disk(disk.directory, "", tmp_path / "a.backup")
     restored = restore(backup.path, tmp_path / "new")
 
     assert content_of(disk.directory) == before
@@ -72,7 +72,7 @@ def test_a_local_restore_reads_the_backup_twice_with_bounded_memory_and_shares_n
     monkeypatch.setattr(offline_payloads, "BACKUP_RECORD_BYTES", 100_000)
     monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path / "home"))
     source = QueueDisk(tmp_path / "queue").send(200, 50_000).snapshot().directory
-    file = back_up_disk(source, "", tmp_path / "a.backup").path
+    file = back_up_disk(source, "", tmp_path / "a.backup")[0].path
     run("restore", "--abandon")  # Imports the modules, which would count as memory.
     sizes, read = [], RealFile.read
 
@@ -99,7 +99,7 @@ def test_a_local_restore_reads_the_backup_twice_with_bounded_memory_and_shares_n
 
 
 def test_a_restore_publishes_nothing_if_the_backup_lacks_a_payload_of_the_state(disk, tmp_path):
-    whole = back_up_disk(disk.directory, "", tmp_path / "a.backup")
+    (whole,) = back_up_disk(disk.directory, "", tmp_path / "a.backup")
     kept = list(backup_payloads(whole.path))[:-1]
     encoder = BackupEncoder(whole.head, whole.meta, [page_of([each[:2] for each in kept])])
     start = [encoder.begin(), *encoder.pages(), *map(encoder.chunk, backup_chunks(whole.path))]
@@ -114,7 +114,7 @@ def test_a_restore_publishes_nothing_if_the_backup_lacks_a_payload_of_the_state(
 
 def test_a_backup_with_state_after_its_payloads_is_rejected(disk, tmp_path):
     """`backup_chunks` stops at the first payload, so it would miss that state."""
-    whole = back_up_disk(disk.directory, "", tmp_path / "a.backup")
+    (whole,) = back_up_disk(disk.directory, "", tmp_path / "a.backup")
     encoder = BackupEncoder(whole.head, whole.meta, whole.manifest)
     start = [encoder.begin(), *encoder.pages(), encoder.payloads(list(backup_payloads(whole.path)))]
     (tmp_path / "b.backup").write_bytes(b"".join([*start, encoder.chunk(b"late"), encoder.end()]))
@@ -153,7 +153,7 @@ def test_a_download_that_the_node_aborts_says_so_and_keeps_the_old_file(tmp_path
 def test_data_of_log_version_13_gets_no_payload_file_and_no_format_3(tmp_path):
     disk = QueueDisk(tmp_path / "node1" / "data" / "queue", version=13).send(12).snapshot().send(3)
 
-    file = back_up_disk(disk.directory, "", tmp_path / "a.backup").path
+    file = back_up_disk(disk.directory, "", tmp_path / "a.backup")[0].path
     restored = restore(file, tmp_path / "new")
     recover(disk)
 

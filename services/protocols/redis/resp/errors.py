@@ -25,6 +25,7 @@ CODES = {
     "not_an_integer": "ERR",
     "out_of_range": "ERR",
     "membership_refused": "ERR",
+    "restore_refused": "ERR",
     "transfer_failed": "ERR",
     "too_large": "ERR",
     "unsupported_media_type": "ERR",

@@ -11,7 +11,7 @@ from typing import Any
 
 from mufakat_server.common.settings.parsers import join_address, parse_node_id
 
-from ..access import LOOPBACK_HOSTS, Access, access_to, address_of
+from ..access import LOOPBACK_HOSTS, Access, address_of
 from ..backends.backend import Backend
 from ..errors import ClusterError, Conflict, UsageError
 from ..inspection.calls import Calls, first_response
@@ -21,6 +21,7 @@ from ..printing import echo, table
 from ..probe import ask_health, of_cluster
 from ..processes import is_port_free
 from ..redis_ports import redis_port
+from ..remote import Remote, remote_of
 from ..topology import PORT_MAX, Node
 from .up_and_down import LauncherContext
 
@@ -37,7 +38,7 @@ HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
 class Target:
     """The `--node` and `--group` options of a membership command."""
 
-    #: host:port of a node of any cluster. If empty, the local cluster is used.
+    #: host:port of a node of any cluster. If empty, the cluster is found as `remote_of` describes.
     address: str = ""
     #: None selects all groups of the nodes.
     group: str | None = None
@@ -73,26 +74,30 @@ def add_member(context: LauncherContext, target: Target, node_id: str, address: 
         health = ask_health(*address_of(address))
         if not isinstance(health, str) and health[0] != node_id:
             echo(f"Note: {health[0]} of {of_cluster(health[1])} responds at {address} instead of {node_id}.")
-    if not target.address:
+    is_local = _remote(context, target) is None
+    if is_local:
         _check_hosts_group(context, target, node_id)
     if not address:
+        if not is_local:
+            raise UsageError(f"Specify the address of {node_id}: `mufakat member add {node_id} HOST:PORT`.")
         address = _start_locally(context, target, node_id)
     if _change(context, target, node_id, "add", address=join_address(*address_of(address))):
         echo(f"{node_id} was added as a learner. It becomes a voter when it has caught up.")
     else:
         echo(f"{node_id} is already a member, at {address}.")
-    if not target.address:
+    if is_local:
         _adopt(context, node_id)
 
 
 def remove_member(context: LauncherContext, target: Target, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
     _check_id(node_id)
+    is_local = _remote(context, target) is None
     # An earlier, interrupted command may have removed the member already. Then only its process must be stopped.
-    if not target.address and _stop_added(context, node_id):
+    if is_local and _stop_added(context, node_id):
         return
     _change(context, target, node_id, "remove")
-    if not target.address and _stop_added(context, node_id):
+    if is_local and _stop_added(context, node_id):
         return
     if target.group:
         echo(f"{node_id} was removed from `{target.group}`. Stop it, unless it serves other groups.")
@@ -200,8 +205,6 @@ def _stop_added(context: LauncherContext, node_id: str) -> bool:
 def _start_locally(context: LauncherContext, target: Target, node_id: str) -> str:
     """Starts a node with this id on this host, on the next free port. Returns its address."""
     home = context.home
-    if target.address:
-        raise UsageError(f"Specify the address of {node_id}: `mufakat member add {node_id} HOST:PORT`.")
     home.require_cluster()
     with home.exclusive():
         cluster = context.settled(home.require_cluster())
@@ -281,10 +284,9 @@ def _change(context: LauncherContext, target: Target, node_id: str, action: str,
 
 
 def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") -> Iterator[Endpoints]:
-    """Yields the nodes to send a request to: the node of `--node`, or the local cluster's responding nodes."""
-    if target.address:
-        address, access = access_to(target.address, context.environ)
-        yield Endpoints((address,), target.group, access)
+    """Yields the nodes to send a request to. There is one item for each set of nodes that host the same groups."""
+    if remote := _remote(context, target):
+        yield from _remote_endpoints(remote, target, node_id)
         return
     backend = context.require_backend()
     calls, view = Calls(backend), cluster_view_of(backend)
@@ -298,6 +300,34 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
         yield _endpoints(calls, [member for member in view.nodes if member.node.groups == groups], None, node_id)
+
+
+def _remote(context: LauncherContext, target: Target) -> Remote | None:
+    return remote_of(context.home, context.environ, target.address)
+
+
+def _remote_endpoints(remote: Remote, target: Target, node_id: str) -> Iterator[Endpoints]:
+    """`--node` selects the groups of that node. If it is not ready, as with a wiped disk, other members are asked."""
+    try:
+        nodes = remote.reach()
+    except ClusterError:
+        if not target.address:
+            raise
+        # The request itself gets a more specific error.
+        yield Endpoints(remote.addresses, target.group, remote.access)
+        return
+    own = nodes[0].groups
+    if not target.address or nodes[0].report.not_ready:
+        nodes = remote.survey(nodes)
+    kinds = [*dict.fromkeys(each.groups for each in nodes if target.group in (None, *each.groups))]
+    if target.address or not kinds:
+        kinds = [own]
+    elif node_id:
+        listing = {each.groups for each in nodes if node_id in each.report.addresses}
+        kinds = [groups for groups in kinds if groups in listing] or kinds
+    nodes.sort(key=lambda each: bool(each.report.not_ready))
+    for groups in kinds:
+        yield Endpoints(tuple(each.address for each in nodes if each.groups == groups), target.group, remote.access)
 
 
 def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, node_id: str) -> Endpoints:

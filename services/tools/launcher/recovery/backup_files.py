@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import BinaryIO
 
 from mufakat_server.raft.storage import StorageError
-from mufakat_server.raft.storage.backup import Backup, verify_backup
+from mufakat_server.raft.storage.backup import Backup
 from mufakat_server.raft.storage.errors import NoDirectorySync
 from mufakat_server.raft.storage.files import RealFiles, sync_descriptor
 
 from ..errors import ClusterError, UsageError, reason
-from .byte_progress import showing
+from .backup_archive import verify_all
 
 #: File types that a backup must not replace, and their names in error messages.
 _KINDS: tuple[tuple[Callable[[int], bool], str], ...] = (
@@ -51,15 +51,19 @@ def check_target(file: Path) -> None:
 
 def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
     """Writes `pieces` to `file` and verifies the backup. Opens the temporary file before it reads `pieces`."""
+    return write_verified(file, lambda output: output.writelines(pieces))[0]
+
+
+def write_verified(file: Path, write: Callable[[BinaryIO], None]) -> list[Backup]:
+    """Lets `write` fill a temporary file with a backup or an archive, verifies it, and renames it to `file`."""
     with replacing(file) as output:
-        output.writelines(pieces)
+        write(output)
         output.flush()
         try:
-            with showing("Verifying the backup") as progress:
-                backup = verify_backup(Path(output.name), progress)
+            backups = verify_all(Path(output.name))
         except StorageError as error:
             raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
-    return replace(backup, path=file)
+    return [replace(each, path=file) for each in backups]
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Takes a backup of a Raft group, from a running node or from the data directory of a stopped node.
+"""Takes a backup of Raft groups, from running nodes or from the data directory of a stopped node.
 
 A backup from a data directory is meant for cases in which no node can run. It contains the state of that one disk,
 which may differ from the committed state. The directory is not modified, and no lock file is created in it.
@@ -6,31 +6,35 @@ which may differ from the committed state. The directory is not modified, and no
 
 import http.client
 import json
-from collections.abc import Generator
-from contextlib import closing
+import time
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlencode
 
 from mufakat_cli.output import in_bytes
-from mufakat_server.common.settings.parsers import join_address
+from mufakat_server.common.settings.parsers import GROUPS, join_address
 from mufakat_server.raft.storage import CorruptPayloads
 from mufakat_server.raft.storage.backup import Backup, BackupEncoder, BackupHead
 from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.raft.storage.reading import reading
 from mufakat_server.services.base.version import VERSION
 
-from ..access import Access, access_to
+from ..access import Access, call
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError, UsageError, reason
 from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterMember, ClusterView
 from ..inspection.waiting import find_during_election
-from ..printing import ProgressLine
-from .backup_files import check_target, write_backup
+from ..printing import ProgressLine, echo
+from ..remote import SURVEY_SECONDS, Reached, Remote, known_groups, remote_of
+from .backup_archive import write_archive
+from .backup_files import check_target, write_backup, write_verified
 from .byte_progress import showing
-from .data_folders import checked_id, one_group_folder, reading_under
+from .data_folders import checked_id, group_folders, reading_under
 
 if TYPE_CHECKING:
     from mufakat_server.services.tools.offline.disks import Disk
@@ -50,18 +54,89 @@ CAVEAT = (
 )
 
 
-def take_backup(context: LauncherContext, group: str, file: Path, *, address: str = "") -> Backup:
-    """Downloads a backup of `group`, verifies it and writes it to `file` atomically.
+def take_backup(context: LauncherContext, group: str, file: Path | BinaryIO, *, address: str = "") -> list[Backup]:
+    """Downloads a backup of `group`, or an archive of all groups if `group` is empty.
+
+    A file is verified and written atomically. A stream cannot be read again, so the result is then empty.
 
     Args:
-        address: host:port of the node. If empty, a ready node of the local cluster is used.
+        address: host:port of some nodes. If empty, the cluster is found as `remote_of` describes.
     """
-    check_target(file)
-    if address:
-        source, access = access_to(address, context.environ)
-    else:
-        source, access = _ready_member(context.require_backend(), group)
-    return download_backup(source, access, file, group=group)
+    if isinstance(file, Path):
+        check_target(file)
+    began = time.monotonic()
+    remote = remote_of(context.home, context.environ, address)
+    sources = _local_sources(context.require_backend(), group) if remote is None else _remote_sources(remote, group)
+    with ExitStack() as stack:
+        downloads = {name: stack.enter_context(closing(each.download(name))) for name, each in sources.items()}
+        backups = _write(file, downloads, is_archive=not group)
+    for name, source in sources.items():
+        source.record(name, time.monotonic() - began)
+    return backups
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """The node that sends the backup of a group."""
+
+    address: tuple[str, int]
+    access: Access
+    #: The nodes that are told when the backup is stored. If empty, the sender counts the download as a backup.
+    to_tell: Sequence[tuple[str, int]] = ()
+
+    @classmethod
+    def of(cls, sender: Reached, members: Iterable[Reached]) -> "_Source":
+        # Only a release that reports its initial members can be told.
+        to_tell = [each.address for each in members if each.report.initial_members]
+        return cls(sender.address, sender.access, to_tell if sender.address in to_tell else ())
+
+    def download(self, group: str) -> Generator[bytes, None, None]:
+        query = {"group": group} | ({"record": "false"} if self.to_tell else {})
+        return _download(self.address, f"/admin/backup?{urlencode(query)}", self.access)
+
+    def record(self, group: str, age_s: float) -> None:
+        # A failure only makes the node report an older backup.
+        for address in self.to_tell:
+            body = {"group": group, "age_s": round(age_s, 3)}
+            call(address, "/admin/record_backup", body, access=self.access, timeout_seconds=SURVEY_SECONDS)
+
+
+def _write(file: Path | BinaryIO, groups: Mapping[str, Iterable[bytes]], *, is_archive: bool) -> list[Backup]:
+    def write(output: BinaryIO) -> None:
+        if is_archive:
+            write_archive(output, groups)
+        else:
+            output.writelines(*groups.values())
+
+    if isinstance(file, Path):
+        return write_verified(file, write)
+    write(file)
+    file.flush()
+    return []
+
+
+def _remote_sources(remote: Remote, group: str) -> dict[str, _Source]:
+    """Prefers the given addresses. Other nodes serve the groups for which none of these is ready."""
+    try:
+        nodes = remote.reach()
+    except ClusterError as error:
+        if not group:
+            raise ClusterError(f"No backup was written. {error}") from error
+        # A proxy may pass on nothing but the download, which has its own error messages.
+        return {group: _Source(remote.addresses[0], remote.access)}
+    groups = [group] if group else [name for name in GROUPS if name in known_groups(nodes)]
+    if not all(any(each.is_ready(name) for each in nodes) for name in groups):
+        nodes = remote.survey(nodes)
+    if not group and (unknown := [name for name in GROUPS if name not in groups]):
+        echo(f"Note: the backup lacks {' and '.join(unknown)}. If other nodes host that, add them to `--node`.")
+    sources = {}
+    for name in groups:
+        hosts = sorted((each for each in nodes if each.hosts(name)), key=lambda each: not each.is_ready(name))
+        if not hosts and not group:
+            raise ClusterError(f"No backup was written: no node of `{name}` responds. Add one to `--node`.")
+        # A node that is not ready waits for an election, or explains the problem.
+        sources[name] = _Source.of((hosts or nodes)[0], hosts)
+    return sources
 
 
 def download_backup(source: tuple[str, int], access: Access, file: Path, **query: str) -> Backup:
@@ -71,8 +146,12 @@ def download_backup(source: tuple[str, int], access: Access, file: Path, **query
         return write_backup(file, pieces)
 
 
-def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access]:
-    """Returns the address and credentials of a ready member. Waits if an election may be in progress."""
+def _local_sources(backend: Backend, group: str) -> dict[str, _Source]:
+    return {name: _ready_member(backend, name) for name in ([group] if group else backend.topology.groups())}
+
+
+def _ready_member(backend: Backend, group: str) -> _Source:
+    """Returns a ready member. Waits if an election may be in progress."""
     calls = Calls(backend)
 
     def ready_members(view: ClusterView) -> list[ClusterMember]:
@@ -84,7 +163,8 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
         errors = [f"{each.node.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
         why = f" ({'; '.join(errors)})" if errors else ""
         raise ClusterError(f"No node of the group {group!r} is ready{why}. `mufakat status` shows why.")
-    return calls.address(ready[0].node), calls.access
+    members = [Reached(calls.address(each.node), calls.access, each.report) for each in ready if each.report]
+    return _Source.of(members[0], members)
 
 
 def _download(address: tuple[str, int], path: str, access: Access) -> Generator[bytes, None, None]:
@@ -131,28 +211,33 @@ def _detail(text: bytes) -> str:
         return text.decode("utf-8", "replace")
 
 
-def back_up_disk(root: Path, group: str, file: Path, *, node: str = "") -> Backup:
-    """Writes a verified backup of `group` from a data directory to `file`, atomically.
+def back_up_disk(root: Path, group: str, file: Path | BinaryIO, *, node: str = "") -> list[Backup]:
+    """Like `take_backup`, from a data directory. The result is an archive only if it has several groups.
 
     Args:
-        root: a node's data directory or a group's folder. If it contains only one group, `group` may be empty.
+        root: a node's data directory or a group's folder.
         node: the node id to use if the directory does not record one.
     """
     # Imported lazily: the services are slow to import, and a download does not need them.
     from mufakat_server.services.tools.offline.disks import load_disk, recorded_node
 
-    check_target(file)
-    _check_apart(file, root)
-    node = checked_id(node)
-    with reading_under(root):
-        name, folder = one_group_folder(root, group)
+    def pieces(name: str, folder: Path) -> Generator[bytes, None, None]:
         # Keep the lock until the payloads are read, because a starting node could delete their files.
-        with reading(folder) as contents:
+        with reading_under(root), reading(folder) as contents:
             disk = load_disk(contents, name)
             if disk.is_empty:
                 raise ClusterError(f"{folder} contains no log entries of the group {name}.")
-            with closing(_pieces(disk, recorded_node(folder) or node or OFFLINE_NODE)) as pieces:
-                return write_backup(file, pieces)
+            yield from _pieces(disk, recorded_node(folder) or node or OFFLINE_NODE)
+
+    if isinstance(file, Path):
+        check_target(file)
+        _check_apart(file, root)
+    node = checked_id(node)
+    with reading_under(root):
+        folders = group_folders(root, group)
+    with ExitStack() as stack:
+        groups = {name: stack.enter_context(closing(pieces(name, folder))) for name, folder in folders.items()}
+        return _write(file, groups, is_archive=len(groups) > 1)
 
 
 def _check_apart(file: Path, root: Path) -> None:

@@ -67,14 +67,6 @@ def group_folders(root: Path, group: str = "") -> dict[str, Path]:
     return folders
 
 
-def one_group_folder(root: Path, group: str = "") -> tuple[str, Path]:
-    """Returns the group and folder that `root` and `group` select. Raises UsageError if several match."""
-    folders = group_folders(root, group)
-    if len(folders) > 1:
-        raise UsageError(f"{root} holds the groups {', '.join(folders)}: choose one with `--group`.")
-    return next(iter(folders.items()))
-
-
 def _group_of(folder: Path, group: str) -> str:
     """Derives the group from a folder name such as `lock` or `lock.damaged-20260131T120000`."""
     name = folder.absolute().name.partition(".")[0]

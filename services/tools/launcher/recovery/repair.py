@@ -10,6 +10,8 @@ Damaged payloads need none of these steps. The running node replaces them (`payl
 
 from functools import partial
 
+from mufakat_cli.reports import NodeReport
+from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 
@@ -28,8 +30,9 @@ from ..inspection.waiting import (
 )
 from ..printing import echo
 from ..probe import SLOW_PROBE_TIMEOUT_SECONDS
+from ..remote import Remote, remote_of
 from ..topology import Node
-from .payload_repair import repair_payloads
+from .payload_repair import Ask, repair_payloads
 
 
 def repair_node(context: LauncherContext, node_id: str) -> None:
@@ -38,6 +41,9 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
     An interrupted repair is safe. If the damaged files are not moved yet, the node still reports them, and the repair
     can be run again. If they are moved, the membership change is already done, and the node only needs a restart.
     """
+    if remote := remote_of(context.home, context.environ):
+        _repair_remote(remote, node_id)
+        return
     context.home.require_cluster()
     with context.home.exclusive():
         backend = context.backend(context.settled(context.home.require_cluster()))
@@ -61,11 +67,41 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
         )
         seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
         echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
+    _finish_with_payloads(partial(calls.ask, node), report)
+
+
+def _finish_with_payloads(ask: Ask, report: NodeReport) -> None:
     queue = report.groups.get(QUEUE_GROUP)
     has_payloads = queue is not None and queue.known >= PAYLOAD_FILES_SINCE
-    restored = repair_payloads(partial(calls.ask, node), node_id) if has_payloads else 0
-    if not problems and not restored:
-        raise ClusterError(f"Nothing is damaged on {node_id}: all of its data is usable.")
+    restored = repair_payloads(ask, report.id) if has_payloads else 0
+    if not report.refused and not restored:
+        raise ClusterError(f"Nothing is damaged on {report.id}: all of its data is usable.")
+
+
+def _repair_remote(remote: Remote, node_id: str) -> None:
+    """Repairs a node that `mufakat up` did not start. The operator restarts it."""
+    nodes = {each.report.id: each for each in remote.survey(remote.reach())}
+    if node_id not in nodes:
+        raise ClusterError(f"Nothing was changed: {node_id} does not respond. These do: {', '.join(nodes)}.")
+    node = nodes.pop(node_id)
+    if needed := node.report.needed_releases:
+        raise ClusterError(f"Nothing was changed. The data is not damaged; install {next(iter(needed.values()))}.")
+    helpers = {}
+    for group, problem in node.report.refused.items():
+        echo(f"{node_id}, group {group}: {problem}")
+        ready = [each for each in nodes.values() if each.is_ready(group)]
+        if not ready or 2 * len(ready) <= len(ready[0].report.groups[group].voters):
+            raise ClusterError(f"Nothing was changed: a majority of `{group}` must be ready without {node_id}.")
+        helpers[group] = ready[0]
+    for group, helper in helpers.items():
+        _readd(helper.ask, node_id, helper.report.addresses.get(node_id) or join_address(*node.address), group)
+    if helpers:
+        _put_aside(node.ask)
+    try:
+        _finish_with_payloads(node.ask, node.report)
+    finally:
+        if helpers:
+            echo(f"Restart {node_id}. It then copies the data from the other nodes.")
 
 
 def _replace_groups(calls: Calls, backend: Backend, node: Node, problems: dict[str, str]) -> None:
@@ -74,9 +110,10 @@ def _replace_groups(calls: Calls, backend: Backend, node: Node, problems: dict[s
         echo(f"{node.id}, group {group}: {problem}")
     helpers = {group: _healthy_voter(backend, node, group) for group in problems}
     for group, helper in helpers.items():
-        _readd(calls, backend, node, group, helper)
-    for group, aside in calls.ask(node, "/admin/repair", {})["put_aside"].items():
-        echo(f"The damaged files of {group} are kept in {aside}.")
+        assert helper.report is not None
+        address = helper.report.addresses.get(node.id) or f"{backend.host}:{node.client_port}"
+        _readd(partial(calls.ask, helper.node), node.id, address, group)
+    _put_aside(partial(calls.ask, node))
     backend.stop(node)
     backend.start(node)
 
@@ -107,11 +144,13 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
     return ready[0]
 
 
-def _readd(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
+def _readd(ask: Ask, node_id: str, address: str, group: str) -> None:
     """Removes the node and adds it again, because a group rejects a known member whose data was replaced."""
-    assert helper.report is not None
-    reached_at = helper.report.addresses.get(node.id)
-    calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})
-    added = {"id": node.id, "address": reached_at or f"{backend.host}:{node.client_port}", "group": group}
-    calls.ask(helper.node, "/admin/members", {"add": added})
-    echo(f"{node.id} was added to {group} again.")
+    ask("/admin/members", {"remove": {"id": node_id, "group": group}})
+    ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
+    echo(f"{node_id} was added to {group} again.")
+
+
+def _put_aside(ask: Ask) -> None:
+    for group, aside in ask("/admin/repair", {})["put_aside"].items():
+        echo(f"The damaged files of {group} are kept in {aside}.")

@@ -11,9 +11,9 @@ from pathlib import Path
 
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.settings.parsers import parse_cluster
-from mufakat_server.raft.group_identity import made_us
+from mufakat_server.raft.group_identity import is_restored_from, made_us
 from mufakat_server.raft.storage import StorageError
-from mufakat_server.raft.storage.backup import Backup, verify_backup
+from mufakat_server.raft.storage.backup import Backup
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.reading import LOCK_NAME
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, publish, real
@@ -23,6 +23,7 @@ from mufakat_server.services.tools.offline.restore import (
     is_empty,
     life_of,
     load_backup,
+    machine_of,
     was_started,
     write_group,
 )
@@ -32,55 +33,76 @@ from ..home import Home
 from ..printing import echo
 from ..restore_journal import Restoring, read_journal, remove_journal, remove_temporary_folders, write_journal
 from ..topology import TOPOLOGIES, Topology
+from .backup_archive import verify_all
 from .backup_files import describe_backup
 from .byte_progress import showing
 from .data_folders import reading_under
 
 
-def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
-    """Restores a backup on every node of its group in a stopped local cluster. Resumes an interrupted restore.
+def restore_cluster(home: Home, file: Path, topology_name: str = "", *, group: str = "") -> None:
+    """Restores each group of a backup on all its nodes in a stopped local cluster. Resumes an interrupted restore.
 
     Args:
         topology_name: the layout of the nodes. If empty, the first of these applies: the last topology that ran, the
             only topology that has data, `separated`.
+        group: restore only this group.
     """
     with home.exclusive():
         _check_down(home)
         topology = _topology(home, topology_name)
-        topology_name = topology.name
         pending = read_journal(home.root)
-        backup = _verify(file)
-        name = backup.head.group
-        if pending and not pending.is_of(group=name, topology=topology_name, checksum=backup.checksum):
-            raise Conflict(f"Another restore has to be finished first. {pending}")
-        members = topology.members(name)
-        folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
-        filled = {id: folder for id, folder in folders.items() if not is_empty(folder)}
-        published = {id for id, folder in filled.items() if pending and life_of(folder) == pending.life}
-        group = _load_again(backup, pending, [folders[id] for id in published])
-        of_others = [folder for folder in _group_folders(home, topology, name) if folder not in folders.values()]
-        others = [folder for folder in of_others if not is_empty(folder)]
-        _check_empty([*others, *(folder for id, folder in filled.items() if id not in published)])
-        remove_temporary_folders(home.root)
-        for folder in folders.values():
-            folder.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        restoring = Restoring(
-            group=name,
-            topology=topology_name,
-            file=str(file.absolute()),
-            checksum=group.backup.checksum,
-            life=group.life,
-            folders={id: str(folder.relative_to(home.root)) for id, folder in folders.items()},
-        )
-        missing = [folder for id, folder in folders.items() if id not in published]
-        _write(group, missing, list(folders), before_publishing=lambda: write_journal(home.root, restoring))
-        remove_journal(home.root)
+        backups = verified(file, group)
+        if len(backups) > 1:
+            # Check all groups first. An interrupted command may have restored some of them.
+            backups = [each for each in backups if _needs_restore(home, topology, each, pending)]
+        for backup in backups:
+            _restore_group(home, topology, backup)
+    echo(f"Start the cluster: `mufakat up --mode local --topology {topology.name}`.")
+
+
+def _needs_restore(home: Home, topology: Topology, backup: Backup, pending: Restoring | None) -> bool:
+    """Returns False if the group has this backup and has not run since. Raises Conflict if it has other data."""
+    name = backup.head.group
+    if pending and pending.group == name:
+        return True
+    filled = [folder for folder in _group_folders(home, topology, name) if not is_empty(folder)]
+    with reading_under(home.root):
+        is_done = all(is_restored_from(life_of(each), backup.checksum) and not was_started(each) for each in filled)
+    if not is_done:
+        _check_empty(filled)
+    return not filled
+
+
+def _restore_group(home: Home, topology: Topology, backup: Backup) -> None:
+    topology_name, name, pending = topology.name, backup.head.group, read_journal(home.root)
+    if pending and not pending.is_of(group=name, topology=topology_name, checksum=backup.checksum):
+        raise Conflict(f"Another restore has to be finished first. {pending}")
+    members = topology.members(name)
+    folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
+    filled = {id: folder for id, folder in folders.items() if not is_empty(folder)}
+    published = {id for id, folder in filled.items() if pending and life_of(folder) == pending.life}
+    group = _load_again(backup, pending, [folders[id] for id in published])
+    of_others = [folder for folder in _group_folders(home, topology, name) if folder not in folders.values()]
+    others = [folder for folder in of_others if not is_empty(folder)]
+    _check_empty([*others, *(folder for id, folder in filled.items() if id not in published)])
+    remove_temporary_folders(home.root)
+    for folder in folders.values():
+        folder.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    restoring = Restoring(
+        group=name,
+        topology=topology_name,
+        file=str(backup.path.absolute()),
+        checksum=group.backup.checksum,
+        life=group.life,
+        folders={id: str(folder.relative_to(home.root)) for id, folder in folders.items()},
+    )
+    missing = [folder for id, folder in folders.items() if id not in published]
+    _write(group, missing, list(folders), before_publishing=lambda: write_journal(home.root, restoring))
+    remove_journal(home.root)
     echo(describe_backup(group.backup))
     if pending:
         echo(f"The interrupted restore is now finished, with the group identity {group.life}.")
-    echo(
-        f"Restored on {', '.join(folders)}. Start the cluster: `mufakat up --mode local --topology {topology_name}`."
-    )
+    echo(f"Restored on {', '.join(folders)}.")
     cluster = home.cluster()
     later = cluster.added.get(topology_name, ()) if cluster else ()
     if added := [node.id for node in later if name in node.groups]:
@@ -157,19 +179,25 @@ def _load_again(backup: Backup, pending: Restoring | None, published: Sequence[P
     return _load(backup, pending.life, has_begun=has_begun)
 
 
-def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") -> None:
-    """Restores a backup into the data directory of one stopped node.
+def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", name: str = "") -> None:
+    """Restores one group into the data directory of one stopped node.
 
     Restore all nodes of the group, with the same file, members and `life`, before starting any of them.
 
     Args:
         life: the group identity that the restore on the first node printed.
+        name: the group, if the file has several.
     """
     try:
         voters = sorted(parse_cluster(cluster))
     except ValueError as error:
         raise UsageError(f"--cluster: {error}.") from error
-    group = _load(_verify(file), life)
+    backup, *others = verified(file, name)
+    if others:
+        raise UsageError(
+            f"{file} has several groups. Choose one with `--group`, or restore all into running nodes with `--node`."
+        )
+    group = _load(backup, life)
     folder = data_dir / group.backup.head.group
     _check_empty([] if is_empty(folder) else [folder])
     _write(group, [folder], voters)
@@ -179,9 +207,22 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") ->
         echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
 
 
-def _verify(file: Path) -> Backup:
-    with _using(file), showing("Verifying the backup") as progress:
-        return verify_backup(file, progress)
+def check_backup(file: Path) -> None:
+    """Verifies a backup, and loads each of its groups as a restore would."""
+    for backup in verified(file):
+        with _using(file):
+            machine_of(backup)
+        echo(describe_backup(backup))
+    echo("The backup is intact, and this release can restore it.")
+
+
+def verified(file: Path, group: str = "") -> list[Backup]:
+    """Verifies the whole file. Returns all its groups, or only `group`."""
+    with _using(file):
+        backups = verify_all(file)
+    if found := [each for each in backups if group in ("", each.head.group)]:
+        return found
+    raise UsageError(f"{file} has {', '.join(each.head.group for each in backups)}, but not {group!r}.")
 
 
 def _load(backup: Backup, life: str = "", *, has_begun: bool = False) -> RestorableGroup:

@@ -1,0 +1,203 @@
+"""Declares the commands `backup`, `verify-backup` and `restore`.
+
+Some commands import their implementation lazily, because it loads the services, which is slow.
+"""
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from mufakat_server.common.settings.parsers import SettingsError, parse_folder
+from mufakat_server.services.tools.launcher.access import own_address
+from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.printing import echo
+from mufakat_server.services.tools.launcher.recovery.backup_archive import (
+    STANDARD_STREAM,
+    dated_name,
+    delete_older,
+    delete_partial,
+    readable,
+)
+from mufakat_server.services.tools.launcher.recovery.backup_files import describe_backup
+from mufakat_server.services.tools.launcher.recovery.backups import CAVEAT, back_up_disk, take_backup
+from mufakat_server.services.tools.launcher.recovery.sending import restore_running
+from mufakat_server.services.tools.launcher.remote import node_addresses, remote_of
+from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
+
+from .node_settings import ENV_FILE, NODE, take_env_file
+from .timeout import TIMEOUT
+
+GROUP = click.option("--group", default="", help="lock, queue or cache. Default: all groups.")
+
+
+@click.command("backup")
+@GROUP
+@NODE
+@click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    help="Read this data directory or group folder of a stopped node instead.",
+)
+@click.option("--id", "node", default="", help="With --data-dir: the node id, if the directory lacks it.")
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="FILE is a folder. Write a file with the time in its name there, and keep the newest N of these files.",
+)
+@ENV_FILE
+@click.argument("file", type=click.Path(allow_dash=True))
+def backup_command(
+    group: str, address: str, data_dir: Path | None, node: str, keep: int | None, env_file: Path | None, file: str
+) -> None:
+    """Write a backup of all groups to FILE, or with `-` to standard output.
+
+    An existing FILE must be a regular file, and is replaced only after the backup is complete and verified. If
+    authentication is on, the admin token comes from MUFAKAT_AUTH_TOKENS or MUFAKAT_TOKEN. With --env-file, the
+    command contacts the node that the settings file describes.
+
+    With --data-dir, the backup is read from the disk of one stopped node, so it may differ from the current state of
+    the group. The directory is not changed.
+    """
+    if data_dir is not None and (address or env_file):
+        flag = "--node" if address else "--env-file"
+        raise UsageError(f"{flag} is for a running node and --data-dir is for a stopped node: give only one.")
+    if data_dir is None and node:
+        raise UsageError("--id requires --data-dir.")
+    if keep and (group or data_dir or not Path(file).is_dir()):
+        raise UsageError("--keep needs an existing folder as FILE, and backs up all groups of a running cluster.")
+    address = _address(address, env_file)
+    with _target(file, keep) as target:
+        if data_dir is None:
+            backups = take_backup(LauncherContext.from_environ(), group, target, address=address)
+        else:
+            backups = back_up_disk(Path(parse_folder(str(data_dir))), group, target, node=node)
+        for backup in backups:
+            echo(describe_backup(backup))
+        if data_dir is not None:
+            echo(CAVEAT)
+
+
+@contextmanager
+def _target(file: str, keep: int | None) -> Iterator[Path | BinaryIO]:
+    if file == STANDARD_STREAM:
+        if sys.stdout.isatty():
+            raise UsageError("`-` writes the backup to standard output, but that is a terminal. Redirect it.")
+        output = sys.stdout.buffer
+        with redirect_stdout(sys.stderr):
+            yield output
+    elif keep:
+        delete_partial(Path(file))
+        newest = Path(file) / dated_name()
+        yield newest
+        for deleted in delete_older(newest, keep):
+            echo(f"{deleted} was deleted.")
+    else:
+        yield Path(file)
+
+
+def _address(address: str, env_file: Path | None) -> str:
+    if env_file is None:
+        return address
+    settings_file = take_env_file(env_file)
+    try:
+        return address or own_address(os.environ)
+    except SettingsError as error:
+        raise UsageError(f"{settings_file.place_of(error.variable)}{error}.") from error
+
+
+@click.command("verify-backup")
+@click.argument("file", type=click.Path(allow_dash=True))
+def verify_command(file: str) -> None:
+    """Check that the backup FILE can be restored. The exit code is 1 if it cannot.
+
+    FILE may also be `-` for standard input, or a folder of `backup --keep` for its newest backup. The check loads
+    each group, so it needs about as much memory as a node.
+    """
+    from mufakat_server.services.tools.launcher.recovery.restoring import check_backup
+
+    with readable(file) as path:
+        check_backup(path)
+
+
+@click.command("restore")
+@click.argument("file", required=False, type=click.Path(allow_dash=True))
+@GROUP
+@click.option(
+    "--node",
+    "address",
+    default="",
+    metavar="HOST:PORT",
+    help="Send the backup to this running node and its peers, which have no data. In a node's container, this is the "
+    "default.",
+)
+@ENV_FILE
+@click.option("--if-empty", "is_data_allowed", is_flag=True, help="For running nodes: skip a group that has data.")
+@TIMEOUT
+@click.option(
+    "--topology",
+    type=click.Choice(list(TOPOLOGIES)),
+    default=None,
+    envvar="MUFAKAT_TOPOLOGY",
+    help="The topology of the local cluster. Default: as in the last run.",
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Restore into this node's data directory instead; needs --cluster.",
+)
+@click.option("--cluster", default="", help="The nodes of the group: node1=host:port,...")
+@click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
+@click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove the data that it wrote.")
+def restore_command(
+    file: str | None, group: str, address: str, env_file: Path | None, timeout_seconds: float | None,
+    topology: str | None, data_dir: Path | None, cluster: str, life: str, *, is_data_allowed: bool, abandon: bool,
+) -> None:  # fmt: skip
+    """Restore the groups of the backup FILE. A restore never overwrites data.
+
+    FILE may also be `-` for standard input, or a folder of `backup --keep` for its newest backup. The cluster of
+    `mufakat up` must be down. Other clusters must run with empty disks and MUFAKAT_BOOTSTRAP=backup; name one of
+    their nodes with --node or --env-file. To finish an interrupted restore, repeat the command.
+    """
+    from mufakat_server.services.tools.launcher.recovery.restoring import (
+        abandon_restore,
+        restore_cluster,
+        restore_node,
+        verified,
+    )
+
+    if abandon:
+        if file or data_dir or cluster or life or group or address or env_file:
+            raise UsageError("--abandon takes no other arguments: it undoes the interrupted restore.")
+        abandon_restore(Home.from_environ(os.environ))
+        return
+    if file is None:
+        raise UsageError("Specify the FILE to restore from.")
+    if bool(data_dir) != bool(cluster) or (life and data_dir is None):
+        raise UsageError("--data-dir and --cluster must be used together, and --life requires both.")
+    if data_dir is not None and (address or env_file):
+        raise UsageError("--node and --env-file are for running nodes, and --data-dir is for a stopped node.")
+    address = _address(address, env_file)
+    # MUFAKAT_NODES alone does not count, because it often stays exported while a local cluster is restored.
+    is_running = address or (data_dir is None and topology is None and node_addresses(os.environ))
+    remote = remote_of(Home.from_environ(os.environ), os.environ, address) if is_running else None
+    if is_data_allowed and remote is None:
+        raise UsageError("--if-empty is for running nodes. Name one with --node.")
+    with readable(file) as path:
+        if remote is not None:
+            backups = verified(path, group)
+            restore_running(remote, backups, is_data_allowed=is_data_allowed, timeout_seconds=timeout_seconds)
+        elif data_dir is None:
+            restore_cluster(Home.from_environ(os.environ), path, topology or "", group=group)
+        else:
+            restore_node(path, Path(parse_folder(str(data_dir))), cluster, life=life, name=group)
+
+
+COMMANDS = (backup_command, verify_command, restore_command)

@@ -1,0 +1,196 @@
+"""Restores a backup into running nodes that have no data. `services.base.node.incoming_restores` is the other side.
+
+    every initial member of the group is empty? ──> send the backup to each ──> all are prepared? ──> restart them
+
+A failure before the last step changes no node. A repeated command continues the last step.
+"""
+
+from base64 import b64encode
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from mufakat_cli.output import in_bytes
+from mufakat_server.raft.group_identity import is_restored_from, restored_life
+from mufakat_server.raft.storage.backup import Backup
+
+from ..errors import ClusterError, Conflict
+from ..inspection.waiting import SLOW_POLL_SECONDS, poll
+from ..printing import ProgressLine, echo
+from ..remote import Reached, Remote, known_groups
+from .backup_archive import read_part, span_of
+from .backup_files import describe_backup
+
+#: Default time that the nodes get to respond before the restore, and to become ready after it.
+WAIT_SECONDS = 90.0
+#: The nodes load their state after the restart. They get another second for each this many bytes.
+LOADED_BYTES_PER_SECOND_MIN = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class GroupRestore:
+    backup: Backup
+    life: str
+    #: The initial members.
+    nodes: Sequence[Reached]
+    #: True if an interrupted command has sent the backup already, and some nodes run with it.
+    is_sent: bool
+
+    @property
+    def named(self) -> dict[str, str]:
+        return {"group": self.backup.head.group, "life": self.life}
+
+
+def restore_running(
+    remote: Remote, backups: Sequence[Backup], *, is_data_allowed: bool, timeout_seconds: float | None
+) -> None:
+    """Restores the groups, and waits until they are ready.
+
+    Args:
+        is_data_allowed: skip a group that has other data. By default, such a group stops the whole restore.
+    """
+    members = _wait_for_members(remote, [each.head.group for each in backups], timeout_seconds or WAIT_SECONDS)
+    restores = []
+    for backup in backups:
+        group = backup.head.group
+        with_data = [each for each in members[group] if group not in each.report.empty]
+        lives = {state.life or "" if (state := each.report.groups.get(group)) else "" for each in with_data}
+        if not with_data:
+            restores.append(GroupRestore(backup, restored_life(backup.checksum), members[group], False))
+        elif len(lives) == 1 and is_restored_from(life := lives.pop(), backup.checksum):
+            restores.append(GroupRestore(backup, life, members[group], True))
+        elif is_data_allowed:
+            echo(f"`{group}` is not restored, because {with_data[0].report.id} has data.")
+        else:
+            raise Conflict(
+                f"Nothing was restored: {with_data[0].report.id} has data of `{group}`, and a restore never "
+                "overwrites data. Start all initial members with empty disks and MUFAKAT_BOOTSTRAP=backup."
+            )
+    for restore in restores:
+        echo(describe_backup(restore.backup))
+        if not restore.is_sent:
+            _send(restore)
+    _finish(restores)
+    loading_seconds = sum(each.backup.size for each in restores) / LOADED_BYTES_PER_SECOND_MIN
+    for restore in restores:
+        _wait_ready(restore, timeout_seconds or WAIT_SECONDS + loading_seconds)
+
+
+def _wait_for_members(remote: Remote, groups: Sequence[str], seconds_max: float) -> dict[str, list[Reached]]:
+    """Returns the initial members of each group. The nodes may still be starting."""
+    line = ProgressLine()
+    try:
+        for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
+            try:
+                nodes = remote.survey(remote.reach())
+                return {group: _initial_members(nodes, group) for group in groups}
+            except Conflict:
+                raise
+            except ClusterError as error:
+                problem = str(error)
+                line.update(f"Waiting. {problem}")
+    finally:
+        line.clear()
+    raise ClusterError(f"Nothing was restored. {problem}")
+
+
+def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
+    if old := [each.report.id for each in nodes if not each.report.initial_members]:
+        raise Conflict(f"{old[0]} runs a release that cannot receive a backup. Restore with `--data-dir`.")
+    if group not in known_groups(nodes):
+        raise Conflict(f"No known node hosts `{group}`. Add its nodes to `--node`, or choose another `--group`.")
+    hosts = {each.report.id: each for each in nodes if each.hosts(group)}
+    lists = {frozenset(each.report.initial_members) for each in hosts.values()}
+    # If the group runs, the lists do not matter, and added nodes may have other ones.
+    if running := [each for each in hosts.values() if group not in each.report.empty]:
+        return [each for each in hosts.values() if each in running or each.report.id in each.report.initial_members]
+    if len(lists) > 1:
+        raise Conflict(f"The nodes of `{group}` list different members. Give all the same MUFAKAT_CLUSTER.")
+    if not hosts:
+        raise ClusterError(f"No node of `{group}` responds.")
+    ids = sorted(lists.pop())
+    if silent := [id for id in ids if id not in hosts]:
+        raise ClusterError(f"All initial members must confirm that they are empty. No response: {', '.join(silent)}.")
+    return [hosts[id] for id in ids]
+
+
+def _send(restore: GroupRestore) -> None:
+    """Sends the backup to all nodes at once, and waits until they have prepared it."""
+    group, size, line = restore.backup.head.group, len(span_of(restore.backup)), ProgressLine()
+    steps = [_steps(restore, node, size) for node in restore.nodes]
+    try:
+        with ThreadPoolExecutor(max_workers=len(steps)) as pool:
+            while received := [each for each in pool.map(lambda each: next(each, None), steps) if each is not None]:
+                done = min(received)
+                sending = f"Sending `{group}`: {in_bytes(done)} of {in_bytes(size)}"
+                line.update(sending if done < size else f"The nodes load `{group}`.", done / size)
+    finally:
+        line.clear()
+
+
+def _steps(restore: GroupRestore, node: Reached, size: int) -> Iterator[int]:
+    """Sends one request per step, and yields the number of bytes that the node has."""
+    ask = partial(_ask, node)
+    state = ask("/admin/restore", {**restore.named, "size": size})
+    while not state["prepared"]:
+        yield state["received"]
+        part = read_part(restore.backup, state["received"], state["part_bytes_max"])
+        if not part and state["received"] < size:
+            raise ClusterError(f"Nothing was restored: {restore.backup.path} has changed in the meantime.")
+        body = {**restore.named, "offset": state["received"], "base64": b64encode(part).decode()}
+        state = ask("/admin/restore/part", body)
+
+
+def _ask(node: Reached, path: str, body: Any) -> dict[str, Any]:
+    try:
+        return node.ask(path, body)
+    except ClusterError as error:
+        raise ClusterError(f"Nothing was restored. {node.report.id}: {error}") from error
+
+
+def _finish(restores: Sequence[GroupRestore]) -> None:
+    """Restarts each node once, for all its groups."""
+    by_node: dict[str, list[GroupRestore]] = defaultdict(list)
+    nodes = {}
+    for restore in restores:
+        for node in restore.nodes:
+            if restore.backup.head.group in node.report.empty:
+                nodes[node.report.id] = node
+                by_node[node.report.id].append(restore)
+
+    def finish(id: str) -> None:
+        # If a majority starts with the backup, another node joins without it. `_wait_ready` reports other cases.
+        with suppress(ClusterError):
+            nodes[id].ask("/admin/restore/finish", {"restores": [each.named for each in by_node[id]]})
+
+    with ThreadPoolExecutor(max_workers=len(nodes) or 1) as pool:
+        list(pool.map(finish, nodes))
+
+
+def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
+    group, line = restore.backup.head.group, ProgressLine()
+    remote = Remote(tuple(each.address for each in restore.nodes), restore.nodes[0].access)
+    try:
+        for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
+            problems = [
+                f"{node.report.id} {status}" if isinstance(status, str) else f"{status.id}: {status.not_ready[group]}"
+                for node, status in zip(restore.nodes, remote.statuses().values(), strict=True)
+                if isinstance(status, str) or group in status.not_ready
+            ]
+            if not problems:
+                break
+            line.update(f"Waiting until `{group}` is ready.")
+        else:
+            raise ClusterError(
+                f"`{group}` is not ready: {'; '.join(problems)}. Repeat the command. If most nodes still have no "
+                "data then, empty the disks of the others, and restore again."
+            )
+    finally:
+        line.clear()
+    ids = ", ".join(each.report.id for each in restore.nodes)
+    how = "was restored from this backup earlier, and keeps its later changes" if restore.is_sent else "is restored"
+    echo(f"`{group}` {how}. It runs on {ids}, with the group identity {restore.life}.")

@@ -1,0 +1,79 @@
+"""Runs nodes with `mufakat serve` and only environment variables, as containers and servers do."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from tests.cluster.tools import COMMAND, NO_PUBLIC_CAS, START_SECONDS_MAX, ask, free_node_port, is_ready, wait_until
+
+ADMIN = "a-token-of-the-admin-0123"
+HEADERS = {"Authorization": f"Bearer {ADMIN}"}
+
+
+class Servers:
+    """The initial members n1 to n3, and further nodes up to n5. Use it in a `with` block."""
+
+    def __init__(self, folder: Path, **settings: str) -> None:
+        self.folder, self.settings = folder, settings
+        first = free_node_port()
+        self.ports = {f"n{number}": first + number - 1 for number in range(1, 6)}
+        self.processes: dict[str, subprocess.Popen] = {}
+
+    def __enter__(self) -> "Servers":
+        return self
+
+    def __exit__(self, *_) -> None:
+        self.kill(*self.processes)
+
+    def listed(self, *ids: str) -> str:
+        return ",".join(f"{id}=127.0.0.1:{self.ports[id]}" for id in ids)
+
+    def environ(self, id: str) -> dict[str, str]:
+        settings = {
+            "node_id": id,
+            "cluster": self.listed("n1", "n2", "n3"),
+            "join_as": f"127.0.0.1:{self.ports[id]}",
+            "cluster_secret": "a-secret-of-many-letters",
+            "auth_tokens": f"admin:{ADMIN}",
+            "data_dir": str(self.folder / id),
+            "log_file": str(self.folder / f"{id}.log"),
+            "home": str(self.folder / "no-home"),
+            **self.settings,
+        }
+        variables = {f"MUFAKAT_{name.upper()}": text for name, text in settings.items()}
+        return {"PATH": os.environ["PATH"], **NO_PUBLIC_CAS, **variables}
+
+    def start(self, *ids: str) -> None:
+        for id in ids:
+            self.processes[id] = subprocess.Popen([*COMMAND, "serve"], env=self.environ(id))
+
+    def kill(self, *ids: str) -> None:
+        for process in [self.processes.pop(id) for id in ids]:
+            process.kill()
+            process.wait()
+
+    def wipe(self, *ids: str) -> None:
+        self.kill(*(id for id in ids if id in self.processes))
+        for id in ids:
+            shutil.rmtree(self.folder / id)
+
+    def wait_ready(self, *ids: str) -> None:
+        wait_until(lambda: all(is_ready(self.ports[id]) for id in ids), timeout_seconds=START_SECONDS_MAX)
+
+    def wait_logs(self, id: str, text: str) -> None:
+        log = self.folder / f"{id}.log"
+        wait_until(lambda: log.exists() and text in log.read_text(), timeout_seconds=START_SECONDS_MAX, what=text)
+
+    def ask(self, id: str, path: str, body=None, *, status: int = 200):
+        found, answer = ask(self.ports[id], path, body, headers=HEADERS)
+        assert found == status, answer
+        return answer
+
+    def run(self, id: str, *words, code: int = 0, input: bytes | None = None):
+        """Runs a command with the environment of a node. Returns its output, and after a failure its errors."""
+        command = [*COMMAND, *map(str, words)]
+        done = subprocess.run(command, env=self.environ(id), input=input, capture_output=True, timeout=180)
+        assert done.returncode == code, done.stderr.decode()
+        is_backup = words == ("backup", "-")
+        return done.stdout if is_backup else (done.stderr if code else done.stdout).decode()

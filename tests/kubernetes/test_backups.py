@@ -1,0 +1,114 @@
+"""Backups of the Helm chart's CronJob, and restores into new namespaces."""
+
+import json
+import subprocess
+
+import pytest
+
+from tests.cluster.tools import COMMAND
+from tests.kubernetes.namespace import wait_for
+
+pytestmark = pytest.mark.kubernetes
+
+#: Runs in a pod. With the argument `fill`, it stores data. It then prints all data, and the token of a new lock.
+DATA = """
+import json, os, sys
+import mufakat.sync
+
+with mufakat.sync.connect(sys.argv[1], token=os.environ["ADMIN_TOKEN"]) as client:
+    if "fill" in sys.argv:
+        for number in range(300):
+            client.cache().put(f"key{number}", {"number": number})
+            client.queue("jobs").send(f"{number:05}" * (1000 if number % 2 else 1))
+        client.ask("lock.acquire", {"key": "held", "client_id": "owner", "ttl": 3600}, changes=True)
+    with client.lock("new") as held:
+        token = held.token
+    ask = lambda operation, **body: client.ask(operation, body, changes=False)
+    messages, after = [], {}
+    while after is not None:
+        page = ask("queue.peek", queue="jobs", **after)
+        messages += [(each["msg_id"], each["payload"]) for each in page["messages"]]
+        after = page.get("next") and {"after": page["next"]}
+    data = {
+        "cache": [client.cache().get(f"key{number}") for number in range(300)],
+        "queue": messages,
+        "lock": [(each["owner"], each["token"]) for each in ask("lock.status", key="held")["holders"]],
+    }
+    print(json.dumps([data, token]))
+"""
+
+
+def data_of(namespace, pod, address, *words):
+    return json.loads(namespace.kubectl("exec", pod, "--", "python3", "-c", DATA, address, *words))
+
+
+def test_scheduled_backup_is_restored_into_a_new_namespace_with_one_command(apps, other):
+    apps.install("--set", "backup.enabled=true,backup.keep=1,backup.schedule=* * * * *,backup.size=1Gi")
+    before, _ = data_of(apps, "mufakat-0", "http://mufakat:8000", "fill")
+    assert (len(before["queue"]), len(before["lock"]), before["cache"][299]) == (300, 1, {"number": 299})
+    earlier = apps.pods("backup").keys()
+
+    def later_logs():
+        pods = apps.pods("backup").items()
+        done = [name for name, pod in pods if name not in earlier and pod["status"]["phase"] == "Succeeded"]
+        logs = "".join(apps.kubectl("logs", name) for name in done)
+        return "was deleted" in logs and logs
+
+    assert all(f"group {group}" in wait_for(later_logs, "a backup replaces another") for group in before)
+    apps.kubectl("patch", "cronjob", "mufakat-backup", "--patch", '{"spec": {"suspend": true}}')
+    _, last_token = data_of(apps, "mufakat-0", "http://mufakat:8000")
+    apps.helm("uninstall", "mufakat", "--wait")
+
+    # The topology may differ, too.
+    restore = f"restore.claim=mufakat-backups,restore.namespace={apps.name}"
+    other.install("--set", f"topology=separated,{restore}", release="shop")
+
+    address = "http://shop-mufakat-lock:8000"
+    after, token = data_of(other, "shop-mufakat-lock-0", address)
+    print(f"\n  restored: { {group: len(items) for group, items in after.items()} }, equal: {after == before}")
+    assert after == before and token > last_token
+    assert "Succeeded" in other.helm("test", "shop")
+    assert len(other.voters("shop-mufakat-cache-1")) == 3
+
+    # The restore stays in the values. A pod that loses its volume must get the later changes, not the backup.
+    other.mufakat("shop-mufakat-lock-0", "cache put key0 later")
+    other.lose_volumes("shop-mufakat-cache-0")
+    other.wait_ready(name="shop-mufakat-cache")
+    assert "restored from a backup" not in other.kubectl("logs", "shop-mufakat-cache-0")
+    assert other.mufakat("shop-mufakat-cache-0", "cache get key0 --node localhost:8000").strip() == "later"
+    other.upgrade("queue.replicas=4", release="shop")
+    assert [len(other.voters("shop-mufakat-lock-0")[group]) for group in ("lock", "queue")] == [3, 4]
+    assert apps.get("jobs,secrets", "--selector", "app.kubernetes.io/instance=shop")["items"] == []
+
+
+def create_certificates(namespace, folder):
+    pods = [f"mufakat-{number}" for number in range(3)]
+    names = [f"{pod}={pod}.mufakat-peers.{namespace.name}.svc,mufakat,mufakat.{namespace.name}.svc" for pod in pods]
+    subprocess.run([*COMMAND, "certs", "--folder", folder, *names], check=True, capture_output=True)
+    (folder / "ca.key").unlink()
+    namespace.kubectl("create", "secret", "generic", "mufakat-certs", f"--from-file={folder}")
+
+
+def test_backup_and_restore_through_pipes_and_from_a_claim_with_tls(apps, other, tmp_path):
+    create_certificates(apps, tmp_path / "apps")
+    apps.install("--set", "tls.enabled=true,backup.enabled=true")
+    before, _ = data_of(apps, "mufakat-0", "https://mufakat:8000", "fill")
+    assert "Succeeded" in apps.helm("test", "mufakat")
+    assert "Nothing is wrong" in apps.mufakat("mufakat-0", "doctor --node localhost:8000")
+    backup = apps.mufakat("mufakat-0", "backup -", is_text=False)
+    assert "intact" in apps.mufakat("mufakat-1", "verify-backup -", input=backup)
+    apps.kubectl("create", "job", "now", "--from", "cronjob/mufakat-backup")
+    apps.kubectl("wait", "--for", "condition=Complete", "job/now", "--timeout=300s")
+
+    create_certificates(other, tmp_path / "other")
+    other.install("--set", f"tls.enabled=true,restore.claim=mufakat-backups,restore.namespace={apps.name}")
+    assert data_of(other, "mufakat-0", "https://mufakat:8000")[0] == before
+    other.helm("uninstall", "mufakat", "--wait")
+
+    apps.helm("uninstall", "mufakat", "--wait")
+    apps.kubectl("delete", "pvc", "--selector", "app.kubernetes.io/component=all")
+    apps.install("--set", "tls.enabled=true,restore.manual=true", wait=False)
+    wait_for(lambda: "waits for `mufakat restore FILE`" in apps.kubectl("logs", "mufakat-1", code=None), "it waits")
+    assert apps.mufakat("mufakat-1", "restore -", input=backup).count("is restored") == 3
+    apps.wait_ready()
+    assert data_of(apps, "mufakat-0", "https://mufakat:8000")[0] == before

@@ -1,0 +1,160 @@
+"""Tests backups of several groups in one file, their verification, and folders of such files."""
+
+import gc
+import io
+import os
+import zipfile
+from itertools import product
+
+import pytest
+from click.testing import CliRunner
+
+from mufakat_server.raft.storage import StorageError
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.tools.launcher.recovery import backup_archive, restoring
+from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all, write_archive
+from mufakat_server.services.tools.offline.restore import life_of
+from tests.services.backups import backup_in, backup_of
+
+GROUPS = ("lock", "queue", "cache")
+
+
+class Pipe(io.BytesIO):
+    """`zipfile` writes other headers to a stream that cannot seek."""
+
+    def seek(self, *_):
+        raise OSError
+
+
+def archive_of(groups=GROUPS, kind=io.BytesIO):
+    output = kind()
+    write_archive(output, {group: [backup_of(group)] for group in groups})
+    return output.getvalue()
+
+
+@pytest.fixture
+def archive(tmp_path):
+    (tmp_path / "all.zip").write_bytes(archive_of())
+    return tmp_path / "all.zip"
+
+
+@pytest.fixture
+def run(tmp_path):
+    environ = {"MUFAKAT_HOME": str(tmp_path / "home")}
+    return lambda *words, **options: CliRunner().invoke(main, [*map(str, words)], env=environ, **options)
+
+
+@pytest.mark.parametrize("kind", [io.BytesIO, Pipe])
+def test_members_are_the_backups_of_single_groups(tmp_path, kind):
+    file = tmp_path / "all.zip"
+    file.write_bytes(archive_of(kind=kind))
+
+    assert tuple(each.head.group for each in verify_all(file)) == GROUPS
+    with zipfile.ZipFile(file) as members:
+        assert [members.read(f"{group}.backup") for group in GROUPS] == [*map(backup_of, GROUPS)]
+
+
+@pytest.mark.long
+def test_no_changed_byte_and_no_truncation_loses_a_group_unnoticed(archive):
+    def content():
+        return [(each.head, each.checksum) for each in verify_all(archive)]
+
+    whole, expected = archive.read_bytes(), content()
+    flips = product(range(len(whole)), (1, 255))
+    changed = (whole[:at] + bytes([whole[at] ^ bits]) + whole[at + 1 :] for at, bits in flips)
+    for data in (*changed, *(whole[:end] for end in range(0, len(whole), 7))):
+        archive.write_bytes(data)
+        try:
+            found = content()
+        except StorageError:
+            continue
+        assert len(data) == len(whole) and found == expected
+
+
+def test_archive_whose_download_fails_is_invalid(tmp_path):
+    def failing():
+        yield backup_of("queue")
+        raise ConnectionError
+
+    output = Pipe()
+    with pytest.raises(ConnectionError):
+        write_archive(output, {"lock": [backup_of("lock")], "queue": failing()})
+    gc.collect()
+    (tmp_path / "piped.zip").write_bytes(output.getvalue())
+
+    with pytest.raises(StorageError, match="incomplete"):
+        verify_all(tmp_path / "piped.zip")
+
+
+def test_verification_reads_files_of_both_formats_and_standard_input(run, archive, tmp_path):
+    assert run("verify-backup", archive).output.count(" at index 99") == 3
+    assert run("verify-backup", backup_in(tmp_path, "lock")).output.count(" at index 99") == 1
+    assert "intact" in run("verify-backup", "-", input=archive.read_bytes()).output
+    assert run("verify-backup", "-", input=archive.read_bytes()[:-30]).exit_code == 1
+    assert run("verify-backup", "-", input=b"").exit_code == 1
+    assert run("verify-backup", tmp_path / "missing").exit_code == 2
+
+
+def test_compressed_archive_is_rejected_with_advice(run, tmp_path):
+    with zipfile.ZipFile(tmp_path / "packed.zip", "w", zipfile.ZIP_DEFLATED) as packed:
+        packed.writestr("lock.backup", backup_of("lock"))
+
+    assert "unzip it" in run("verify-backup", tmp_path / "packed.zip").output
+
+
+def test_local_restore_checks_all_groups_before_it_writes_one(run, archive, tmp_path):
+    folder = tmp_path / "home" / "combined" / "node2" / "data"
+    (folder / "cache").mkdir(parents=True)
+    (folder / "cache" / "something").touch()
+
+    assert run("restore", archive, "--topology", "combined").exit_code == 3
+    assert [*(tmp_path / "home").glob("*/*/data/lock")] == []
+    assert run("restore", archive, "--topology", "combined", "--group", "lock").exit_code == 0
+    assert life_of(folder / "lock") and not (folder / "queue").exists()
+
+
+def test_interrupted_local_restore_continues_with_the_other_groups(run, archive, tmp_path, monkeypatch):
+    folder, write = tmp_path / "home" / "combined" / "node1" / "data", restoring.write_group
+
+    def fail_at_the_queue(group, *folders, **options):
+        if group.backup.head.group == "queue":
+            raise OSError(28, "No space left on device")
+        return write(group, *folders, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(restoring, "write_group", fail_at_the_queue)
+        assert run("restore", archive, "--topology", "combined").exit_code == 1
+    life = life_of(folder / "lock")
+
+    assert run("restore", archive, "--topology", "combined").exit_code == 0
+    assert life_of(folder / "lock") == life and all(life_of(folder / group) for group in GROUPS)
+
+
+def test_backup_of_a_disk_with_several_groups_goes_to_standard_output(run, archive, tmp_path):
+    into = ("--data-dir", tmp_path / "data", "--cluster", "node1=127.0.0.1:8000")
+    assert "Choose one with `--group`" in run("restore", archive, *into).output
+    for group in ("lock", "cache"):
+        assert run("restore", archive, "--group", group, *into).exit_code == 0
+
+    result = run("backup", "--data-dir", tmp_path / "data", "-")
+
+    archive.write_bytes(result.stdout_bytes)
+    assert [each.head.group for each in verify_all(archive)] == ["lock", "cache"]
+    assert "state of one disk" in result.stderr
+
+
+def test_retention_deletes_only_its_own_old_files_and_never_the_new_one(tmp_path):
+    dated = [tmp_path / f"mufakat-202{year}0101T000000Z.zip" for year in range(1, 5)]
+    others = [tmp_path / name for name in ("lock.3", "mufakat-mine.zip", f"{dated[0].name}.1.partial")]
+    killed = tmp_path / f"{dated[0].name}.2.partial"
+    for file in (*dated, *others, killed):
+        file.touch()
+    os.utime(killed, (0, 0))
+
+    backup_archive.delete_partial(tmp_path)
+    # The clock was set back, so the new file has an early name.
+    backup_archive.delete_older(dated[1], keep=2)
+
+    assert {*tmp_path.iterdir()} == {dated[1], dated[3], *others}
+    with backup_archive.readable(str(tmp_path)) as newest:
+        assert newest == dated[3]
