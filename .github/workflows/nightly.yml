@@ -48,8 +48,13 @@ jobs:
           sudo systemctl stop nginx haproxy
           sudo gem install redis-client
           sudo env "PATH=$PATH" pwsh -Version
+      # The runner has cgroup v2, on which the tests cannot start their own Kubernetes.
+      - if: startsWith(matrix.part, 'kubernetes')
+        run: sudo env "PATH=$PATH" kind create cluster --name test
       # Network namespaces and mounts need root. The runner has Miniconda in the folder $CONDA.
-      - run: sudo env "PATH=$PATH" "MAMBA=$CONDA/bin/conda" make test-nightly "PART=$PART"
+      - run: |
+          sudo env "PATH=$PATH" "MAMBA=$CONDA/bin/conda" CONTEXT=kind-test "LOAD=kind load docker-image --name test" \
+            make test-nightly "PART=$PART"
         env:
           PART: ${{ matrix.part }}
 

@@ -56,6 +56,8 @@ class Namespace:
         return output.decode() if is_text else output
 
     def helm(self, *words, code=0):
+        if "--force-conflicts" in words and self._run(["helm", "version", "--short"], 0).startswith(b"v3"):
+            words = [each for each in words if each != "--force-conflicts"]
         return self._run(["helm", "--kube-context", self.context, "--namespace", self.name, *words], code).decode()
 
     def install(self, *words, release="mufakat", wait=True):

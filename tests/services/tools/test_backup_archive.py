@@ -5,6 +5,7 @@ import io
 import os
 import zipfile
 from itertools import product
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -52,6 +53,14 @@ def test_members_are_the_backups_of_single_groups(tmp_path, kind):
     assert tuple(each.head.group for each in verify_all(file)) == GROUPS
     with zipfile.ZipFile(file) as members:
         assert [members.read(f"{group}.backup") for group in GROUPS] == [*map(backup_of, GROUPS)]
+
+
+def test_stored_archive_of_the_first_format_is_restored(run):
+    """Never write this file again: it stands for the archives that users have."""
+    stored = Path(__file__).with_name("archive.zip")
+
+    assert [each.checksum for each in verify_all(stored)] == [3707156220, 942953956, 3936241077]
+    assert run("restore", stored).output.count("Restored on") == 3
 
 
 @pytest.mark.long
