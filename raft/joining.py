@@ -15,6 +15,10 @@ A node with any data participates at once. An empty node may have forgotten vote
 it acknowledged, so it takes no part in Raft until it is admitted. The leader first commits an entry that binds the
 node's id, and only then admits the node. The majority for that entry therefore does not include the empty node.
 
+An admitted node has an empty log until the leader's entries or snapshot arrive. Several such nodes could be a majority
+of the initial voters, and elect each other. So a node campaigns with an empty log only after it has found, since its
+start, that it may found the group.
+
 The leader also gives the group an identity, called `life` in the code (`raft.group_identity`). It tells unrelated
 logs apart, such as those before and after a restore. A node whose data has another identity reports the mismatch.
 
@@ -41,6 +45,7 @@ created, so the old disk never stored B (*).
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from random import Random
+from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -252,6 +257,7 @@ class Joining:
     Args:
         founders: the ids and addresses of the initial voters of a new group, including this node if it is a
             founder.
+        added: further nodes that may be members. They need not reply, but their data prevents a new group.
         joins: if True, this node never creates a new group, and waits for an existing one.
         bootstrap: `majority` or `all`: the founders that must be empty for a new group. `backup`: a group comes
             only from a restore.
@@ -276,6 +282,7 @@ class Joining:
         knows_lives: Callable[[NodeId], bool],
         save_life: Callable[[str], None],
         begin_version0: Callable[[], Awaitable[None]],
+        added: Mapping[NodeId, str] = MappingProxyType({}),
         bootstrap: str = "majority",
         joins_itself: bool = False,
         wall_us: Callable[[], int] = wall_us,
@@ -291,6 +298,8 @@ class Joining:
         self._request = JoinRequest(node.id, incarnation, address)
         self._first_request = replace(self._request, joins=joins_itself)
         self._founders = founders
+        self._added = added
+        node.core.may_found = False
         self._joins = joins or node.id not in founders
         self._bootstrap = bootstrap
         self._ask = ask
@@ -320,6 +329,7 @@ class Joining:
             self._set_not_ready(refusals[0])
         elif self._can_found_group(replies):
             term = max((reply.term for reply in replies.values()), default=0)
+            node.core.may_found = True
             self._admit(term, node.id, "founded a new group")
         else:
             self._set_not_ready(self._why_waiting(replies))
@@ -407,6 +417,9 @@ class Joining:
             await asyncio.sleep(ASK_SECONDS)
             return
         replies = await self._ask_all(self._request)
+        if _knows_no_group(node.core) and self._can_found_group(replies):
+            # A founder has restarted before it got an entry.
+            node.core.may_found = True
         refusals = _reasons(replies, REFUSED)
         if not refusals and node.core.state.leader == NO_NODE:
             # Report a peer with another group identity or cluster id only while this node has no leader.
@@ -446,7 +459,8 @@ class Joining:
     async def _ask_all(self, request: JoinRequest) -> dict[NodeId, JoinReply]:
         """Sends the request to all known nodes and to the last reported leader. Returns the replies by node id."""
         node = self._node
-        addresses = {**dict(node.core.configuration.addresses), **self._founders}
+        added = {} if node.core.log.last_index else self._added
+        addresses = {**added, **dict(node.core.configuration.addresses), **self._founders}
         addresses.pop(node.id, None)
         leader, hint = self._hint
         if hint and hint not in addresses.values():

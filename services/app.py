@@ -337,6 +337,7 @@ def _admission(
         incarnation=incarnation,
         address=settings.address_of(settings.node_id),
         founders={node_id: settings.address_of(node_id) for node_id in settings.cluster},
+        added=settings.added_addresses,
         joins=settings.join,
         bootstrap=settings.bootstrap,
         joins_itself=settings.join_as is not None or settings.replace_empty,

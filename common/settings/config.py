@@ -84,6 +84,12 @@ class Settings:
         "do not reply. all: only if all of them are empty. backup: never; they wait for `mufakat restore`.",
         parse_choice("majority", "all", "backup"),
     )
+    added_nodes: Mapping[str, Address] = _setting(
+        {},
+        "Nodes that may have been added to the initial members: node4=host:port,... No new group is created while "
+        "one of them replies that it has data.",
+        parse_cluster,
+    )
     replace_empty: bool = _setting(
         False,
         "If true on all nodes, a member that returns with an empty disk is removed and added again automatically, "
@@ -400,6 +406,10 @@ class Settings:
     def initial_members(self) -> dict[str, str]:
         """The address of each node in MUFAKAT_CLUSTER, by id."""
         return {id: self.address_of(id) for id in self.cluster if id != self.node_id or not self.is_added}
+
+    @property
+    def added_addresses(self) -> dict[str, str]:
+        return {id: join_address(*address) for id, address in self.added_nodes.items()}
 
     @property
     def peers(self) -> tuple[str, ...]:

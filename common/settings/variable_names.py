@@ -35,10 +35,11 @@ COMMAND_VARIABLES = frozenset(
     }
 )
 
-#: The compose files put an underscore before these settings. They may run the image of an older release, which would
-#: reject the plain names as unknown.
+#: The compose files and the Kubernetes manifests put an underscore before these settings. They may run the image of
+#: an older release, which would reject the plain names as unknown.
 COMPOSE_NAMES = {
-    name: f"_{name}" for name in ("MUFAKAT_SITE_INTERNAL", "MUFAKAT_CLUSTER_ID_FILE", "MUFAKAT_ALLOW_PARTITIONS")
+    f"MUFAKAT_{name}": f"_MUFAKAT_{name}"
+    for name in ("SITE_INTERNAL", "CLUSTER_ID_FILE", "ALLOW_PARTITIONS", "ADDED_NODES")
 }
 
 #: The host address of the client ports of a cluster on one host. Only `mufakat up` and the single-host compose files

@@ -138,6 +138,8 @@ class Server(ABC):
         #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
         #: member might still run a release of log version 0, which cannot decode that field.
         self.may_agree = True
+        #: False if this node must not campaign with an empty log, because its group may exist already.
+        self.may_found = True
         #: Leader: index of its no-op. Membership changes wait until it is committed.
         self.term_start_index: Index = 0
         #: If True, a new leader accepts no proposal, confirms no read and grants no lease until `RaftCore.open_term`.
@@ -190,6 +192,8 @@ class Server(ABC):
     def may_campaign(self) -> bool:
         """True for a voter. Also true for a removed voter that does not know yet that its removal is committed:
         it may have the longest log, and then no other node can win an election (Raft thesis 4.2.2)."""
+        if not self.may_found and self.log.last_index == 0:
+            return False
         return self.is_voter or any(
             self.id in configuration.voters for configuration in self.configurations.since(self.log.commit_index)
         )

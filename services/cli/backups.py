@@ -186,8 +186,9 @@ def restore_command(
         raise UsageError("--node and --env-file are for running nodes, and --data-dir is for a stopped node.")
     address = _address(address, env_file)
     # MUFAKAT_NODES alone does not count, because it often stays exported while a local cluster is restored.
-    is_running = address or (data_dir is None and topology is None and node_addresses(os.environ))
-    remote = remote_of(Home.from_environ(os.environ), os.environ, address) if is_running else None
+    home = Home.from_environ(os.environ)
+    is_in_a_node = data_dir is None and topology is None and node_addresses(os.environ) and home.cluster() is None
+    remote = remote_of(home, os.environ, address) if address or is_in_a_node else None
     if is_data_allowed and remote is None:
         raise UsageError("--if-empty is for running nodes. Name one with --node.")
     with readable(file) as path:
@@ -195,7 +196,7 @@ def restore_command(
             backups = verified(path, group)
             restore_running(remote, backups, is_data_allowed=is_data_allowed, timeout_seconds=timeout_seconds)
         elif data_dir is None:
-            restore_cluster(Home.from_environ(os.environ), path, topology or "", group=group)
+            restore_cluster(home, path, topology or "", group=group)
         else:
             restore_node(path, Path(parse_folder(str(data_dir))), cluster, life=life, name=group)
 

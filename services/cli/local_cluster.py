@@ -48,8 +48,12 @@ def find_of_node(given: Sequence[str]) -> ConnectionInfo | None:
     """
     if LauncherContext.from_environ().home.cluster() is not None:
         return None
-    listed = node_addresses(os.environ)
-    known = {split_authority(each)[0] for each in (*listed, *parse_list(os.environ.get("MUFAKAT_ALLOWED_HOSTS", "")))}
+    listed, own = node_addresses(os.environ), os.environ.get("MUFAKAT_JOIN_AS", "").strip()
+    allowed = parse_list(os.environ.get("MUFAKAT_ALLOWED_HOSTS", ""))
+    known = {split_authority(each)[0] for each in (*listed, own, *allowed) if each}
+    if own and own not in listed:
+        # An added node knows the present members. The initial ones may not know it.
+        listed = [own]
     hosts = (split_authority(each.rpartition("://")[2].rstrip("/"))[0] for each in given)
     if not all(host in known or is_loopback(host) for host in hosts):
         return None

@@ -69,7 +69,7 @@ def remove_command(member: str, address: str, group: str | None) -> None:
 def set_command(lists: tuple[str, ...], is_forced: bool) -> None:
     """Make these servers the members of their groups. Run it before you start, stop or restart servers.
 
-    The command fails unless all members that stay are ready. It then adds the missing servers, which need not run
+    The command fails unless all voters that stay are ready. It then adds the missing servers, which need not run
     yet, or removes the others. Give one list for each set of servers that host the same groups.
     """
     set_members(lists, os.environ, is_forced=is_forced)

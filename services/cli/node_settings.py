@@ -25,8 +25,8 @@ NODE = click.option(
     "address",
     default="",
     metavar="HOST:PORT",
-    help="The nodes to contact, separated by commas. Default: the cluster of `mufakat up`, or else MUFAKAT_NODES, or "
-    "else MUFAKAT_CLUSTER.",
+    help="The nodes to contact, separated by commas. Default: the running cluster of `mufakat up`, or else "
+    "MUFAKAT_NODES, or else MUFAKAT_CLUSTER.",
 )
 
 

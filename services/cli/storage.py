@@ -17,13 +17,15 @@ from mufakat_server.services.tools.launcher.recovery.data_folders import found_i
 from mufakat_server.services.tools.launcher.recovery.repair import repair_node
 from mufakat_server.services.tools.offline.verification import verify_with_payloads
 
+from .node_settings import NODE
 from .timeout import TIMEOUT
 
 
 @click.command("repair")
 @click.argument("node")
+@NODE
 @TIMEOUT
-def repair_command(node: str, timeout_seconds: float | None) -> None:
+def repair_command(node: str, address: str, timeout_seconds: float | None) -> None:
     """Replace the damaged data of NODE with data from the other nodes.
 
     The damaged files are moved aside, not deleted, and the node joins the affected groups again. Each of these
@@ -31,7 +33,7 @@ def repair_command(node: str, timeout_seconds: float | None) -> None:
 
     NODE also reads all payloads of its queues, and replaces the damaged ones while it keeps serving.
     """
-    repair_node(LauncherContext.from_environ(timeout_seconds), node)
+    repair_node(LauncherContext.from_environ(timeout_seconds), node, address)
 
 
 @click.command("recover")

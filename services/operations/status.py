@@ -145,8 +145,9 @@ class Status(Answer, kw_only=True):
     minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host).
     `partition` is as in the response of `/admin/partition`, or null. `partitions_allowed` tells whether the node
     accepts that request. A group's `damaged_payloads` counts the [payloads](storage.md#payload-files) that this node
-    knows to be damaged or missing. `initial_members` has the nodes of `MUFAKAT_CLUSTER`, and `site` the known
-    addresses of each group. `empty` lists the groups in which the node has no data."""
+    knows to be damaged or missing. `initial_members` and `added_nodes` have the nodes of `MUFAKAT_CLUSTER` and
+    `MUFAKAT_ADDED_NODES`, and `site` has the known addresses of each group. `empty` lists the groups in which the
+    node has no data."""
 
     id: str
     node: str
@@ -157,6 +158,7 @@ class Status(Answer, kw_only=True):
     uptime_s: float
     members: dict[str, str | None]
     initial_members: dict[str, str]
+    added_nodes: dict[str, str]
     site: dict[str, list[str]]
     groups: dict[str, GroupStatus]
     empty: list[str]
@@ -221,6 +223,7 @@ async def status(call: Call, body: NoQuery) -> Status:
         uptime_s=max((each.uptime_ms for each in statuses.values()), default=0) / 1000,
         members=members_of(context, statuses.values()),
         initial_members=context.settings.initial_members,
+        added_nodes=context.settings.added_addresses,
         site={group: list(addresses) for group, addresses in site_for(context.settings, call.authority).items()},
         groups={group: _group_status(context, group, each) for group, each in statuses.items()},
         empty=[group for group, node in _nodes(context) if not node.admitted],

@@ -32,6 +32,7 @@ def test_commands_find_the_cluster_and_change_its_members(tmp_path):
         assert servers.run("n1", "status").count("running") == 3
 
         assert "n4 was added" in servers.run("n1", "member", "set", four)
+        assert "was added" not in servers.run("n1", "member", "set", four)
         servers.start("n4")
         servers.wait_ready("n4")
         assert members(servers) == dict.fromkeys((*FIRST, "n4"), "voter")

@@ -2,8 +2,9 @@
 
 import pytest
 
+from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.simulation.test_world import acquire
+from tests.simulation.test_world import acquire, ask
 
 pytestmark = pytest.mark.long
 
@@ -147,3 +148,72 @@ def test_second_node_with_a_members_id_does_not_replace_it(is_running):
         world.sleep(10)
 
         assert replica(world, "n1").core.configuration == before
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_admitted_nodes_without_entries_do_not_elect_each_other(restarts, monkeypatch):
+    """n1 and n2 are a majority of the initial members, and the real group has failed before they got any entry."""
+    with lock_world(bootstrap="all") as world:
+        for _ in range(2):
+            added = world.add_node()
+            added.variables["MUFAKAT_JOIN_AS"] = world.address(added.name)
+            added.start()
+        wait_bound(world, 5)
+        receive = RaftNode.receive
+        for name in ("n1", "n2"):
+            world.nodes[name].lose_disk()
+            for change in ({"remove": {"id": name}}, {"add": {"id": name, "address": world.address(name)}}):
+                world.run(ask(f"{world.url('n3')}/admin/members", change))
+
+        def lose_entries(node, message):
+            if node.id not in ("n1", "n2") or message.sender in ("n1", "n2"):
+                receive(node, message)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(RaftNode, "receive", lose_entries)
+            for name in ("n1", "n2"):
+                world.nodes[name].start()
+            world.sleep(0.5)
+            world.until(lambda: replica(world, "n1").admitted and replica(world, "n2").admitted, 10, "admitted")
+            world.sleep(0.1)
+            for name in ("n3", "n4", "n5", *(("n1", "n2") if restarts else ())):
+                world.nodes[name].kill()
+        for name in ("n1", "n2") if restarts else ():
+            world.nodes[name].start()
+        world.sleep(20)
+
+        assert world.leader("lock") is None
+        world.heal()
+        wait_bound(world, 5)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_founders_that_restart_before_the_first_election_still_create_the_group(nodes):
+    with lock_world(nodes=nodes, bootstrap="all") as world:
+        wipe(world, *world.nodes)
+        founders = world.nodes.values()
+        world.until(lambda: all(each.is_serving for each in founders), 5, "they run")
+        world.until(lambda: all(replica(world, name).admitted for name in world.nodes), 5, "they are founders")
+        world.sleep(0.1)
+        assert all(replica(world, name).core.log.last_index == 0 for name in world.nodes)
+
+        for node in founders:
+            node.kill()
+        world.heal()
+
+        wait_bound(world, nodes)
+
+
+def test_added_member_with_data_prevents_a_new_group():
+    with lock_world(bootstrap="all") as world:
+        added = world.add_node()
+        added.variables["MUFAKAT_JOIN_AS"] = world.address("n4")
+        added.start()
+        wait_bound(world, 4)
+        for node in world.nodes.values():
+            node.variables["MUFAKAT_ADDED_NODES"] = f"n4={world.address('n4')}"
+
+        wipe(world, "n1", "n2", "n3")
+        world.sleep(10)
+
+        assert "no leader that could admit it" in replica(world, "n1").not_ready_reason

@@ -112,6 +112,7 @@ def findings_of(
         *chain(
             _partitions(responses, stopped),
             _groups_down(members, groups),
+            _split_groups(members),
             _too_old(too_new, members, responses),
             # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
             _leaders([member for member in members if member.group not in explained]),
@@ -149,6 +150,17 @@ def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[F
     for group in groups:
         if all(member.group != group for member in members):
             yield Finding(f"`{group}` rejects all requests: none of its nodes responds.", "Start them again.")
+
+
+def _split_groups(members: Sequence[Member]) -> Iterator[Finding]:
+    serving: dict[str, dict[str, str]] = {}
+    for member in members:
+        if member.known and member.known.ready and member.known.life:
+            serving.setdefault(member.group, {})[member.known.life] = member.node
+    for group, nodes in serving.items():
+        if len(nodes) > 1:
+            what = f"`{group}` exists twice: {' and '.join(nodes.values())} serve different data."
+            yield Finding(what, "Stop the nodes whose data you do not keep, and move their group folders away.")
 
 
 def _too_old(groups: Iterable[str], members: Sequence[Member], responses: Reports) -> Iterator[Finding]:

@@ -98,8 +98,9 @@ class NodeReport(Struct, frozen=True):
     too_new: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
-    #: The nodes of MUFAKAT_CLUSTER, and the addresses of each group. Both are empty for older releases.
+    #: The nodes of MUFAKAT_CLUSTER and MUFAKAT_ADDED_NODES, and each group's addresses. Empty for older releases.
     initial_members: dict[str, str] = {}
+    added_nodes: dict[str, str] = {}
     site: dict[str, list[str]] = {}
     #: The groups in which the node has no data.
     empty: tuple[str, ...] = ()

@@ -135,6 +135,11 @@ spec:
                   name: mufakat-settings
                   key: MUFAKAT_ALLOWED_HOSTS
                   optional: true
+            # If the first three pods lose their volumes, the data of these prevents a new, empty cluster. The name
+            # begins with an underscore, because older images reject unknown settings.
+            - name: _MUFAKAT_ADDED_NODES
+              value: "$(SET)-3=$(SET)-3.$(PEERS).$(NAMESPACE).svc:8000,\
+                $(SET)-4=$(SET)-4.$(PEERS).$(NAMESPACE).svc:8000"
             # Makes `mufakat` commands in the pod give their advice as kubectl commands.
             - name: _MUFAKAT_CALLER
               value: kubectl -n $(NAMESPACE)

@@ -2,7 +2,10 @@
 
 A command takes its addresses from the first of these that exists:
 
-    --node    the cluster of `mufakat up`    MUFAKAT_NODES    MUFAKAT_CLUSTER, if a node's settings are present
+1. `--node`
+2. the cluster of `mufakat up`, if it is up
+3. MUFAKAT_NODES
+4. MUFAKAT_CLUSTER, unless `mufakat up` has a cluster here
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +19,7 @@ from mufakat_server.common.settings.parsers import Address, join_address, parse_
 
 from .access import Access, access_to, address_of
 from .errors import ClusterError, UsageError
-from .home import Home
+from .home import DOWN, Home
 from .inspection.calls import first_response
 from .probe import ask_health, ask_status
 
@@ -80,7 +83,7 @@ class Remote:
         advertised: dict[Address, str | None] = {}
         ids = {each.report.id for each in reached}
         for report in (each.report for each in reached):
-            named = {**report.addresses, **report.initial_members}
+            named = {**report.added_nodes, **report.addresses, **report.initial_members}
             texts = [text for addresses in report.site.values() for text in addresses]
             for text in (*texts, *(text for id, text in named.items() if text and id not in ids)):
                 advertised[address_of(text)] = report.cluster
@@ -108,9 +111,10 @@ def remote_of(home: Home, environ: Mapping[str, str], given: str = "") -> Remote
     """Returns the cluster that a command is meant for, or None for the cluster of `mufakat up`."""
     if given:
         return Remote.at(given, environ)
-    if home.cluster() is not None:
+    local = home.cluster()
+    if local is not None and local.state != DOWN:
         return None
-    text = environ.get("MUFAKAT_NODES", "").strip() or ",".join(node_addresses(environ))
+    text = environ.get("MUFAKAT_NODES", "").strip() or ("" if local else ",".join(node_addresses(environ)))
     return Remote.at(text, environ) if text else None
 
 

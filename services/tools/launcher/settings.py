@@ -47,6 +47,7 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_PEER_LISTEN_HOST",
         "MUFAKAT_JOIN",
         "MUFAKAT_JOIN_AS",
+        "MUFAKAT_ADDED_NODES",
         "MUFAKAT_LOG_FILE",
         "MUFAKAT_AUDIT_FILE",
     }

@@ -278,3 +278,12 @@ def test_doctor_finds_a_later_log_version_in_a_data_directory(tmp_path, snapshot
 
     assert 1 == done.exit_code
     assert f"The data needs no repair. Install a release that supports log version {NEXT}." in done.stdout
+
+
+def test_two_groups_that_both_serve_are_reported():
+    def serving(life):
+        healthy = status()
+        return {**healthy, "groups": {"lock": {**healthy["groups"]["lock"], "ready": True, "life": life}}}
+
+    assert findings(default=serving("g1")) == ""
+    assert findings(default=serving("g1"), a=serving("r2")) == "`lock` exists twice: a and c serve different data."

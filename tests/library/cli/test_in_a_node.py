@@ -43,3 +43,9 @@ def test_advice_in_a_pod_and_in_a_job_uses_kubectl(monkeypatch, node, pod):
     assert advice("`mufakat logs c`, `mufakat member remove c`") == (
         f"`kubectl -n apps logs c`, `kubectl -n apps exec {pod} -- mufakat member remove c`"
     )
+
+
+def test_added_node_asks_itself(monkeypatch):
+    monkeypatch.setenv("MUFAKAT_JOIN_AS", "c.peers:8000")
+
+    assert Cluster((), None).connection_info == ConnectionInfo(("http://c.peers:8000",), "token-of-the-admin")

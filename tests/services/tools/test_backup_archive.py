@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.services.cli.main import main
+from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.recovery import backup_archive, restoring
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all, write_archive
 from mufakat_server.services.tools.offline.restore import life_of
@@ -167,3 +168,13 @@ def test_retention_deletes_only_its_own_old_files_and_never_the_new_one(tmp_path
     assert {*tmp_path.iterdir()} == {dated[1], dated[3], *others}
     with backup_archive.readable(str(tmp_path)) as newest:
         assert newest == dated[3]
+
+
+def test_retention_keeps_a_backup_with_a_group_that_the_new_one_lacks(tmp_path):
+    old, new = (tmp_path / f"mufakat-202{year}0101T000000Z.zip" for year in (1, 2))
+    old.write_bytes(archive_of())
+    new.write_bytes(archive_of(["lock"]))
+
+    with pytest.raises(ClusterError, match=r"also has cache\.backup, queue\.backup"):
+        backup_archive.delete_older(new, keep=1)
+    assert old.exists()

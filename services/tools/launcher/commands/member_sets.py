@@ -1,6 +1,6 @@
 """Implements `mufakat member set`, which a deployment runs before it restarts, starts or stops nodes.
 
-    all members that stay are ready? ──no──> fail, and change nothing
+    all voters that stay are ready? ──no──> fail, and change nothing
       └──> add the missing nodes as learners, or remove the others
 
 A learner counts for no majority, so a node can be added before it starts.
@@ -46,11 +46,11 @@ class NodeSet:
         return latest_reports(self.reports)
 
     def problems(self) -> Iterator[str]:
-        """Yields why a member, or an initial member that was removed, is not ready."""
-        members = {id for group in self.groups.values() for id in (*group.voters, *group.learners)}
-        needed = members | {id for report in self.reports for id in report.initial_members}
+        """Yields why a voter or an initial member is not ready. An added learner may not have started yet."""
+        voters = {id for group in self.groups.values() for id in group.voters}
+        needed = voters | {id for report in self.reports for id in report.initial_members}
         for id, status in self.statuses.items():
-            if id not in needed and members:
+            if id not in needed and voters:
                 continue
             if isinstance(status, str):
                 yield f"{id} {status}."
@@ -78,6 +78,8 @@ def set_members(lists: Sequence[str], environ: Mapping[str, str], *, is_forced: 
         raise UsageError("A list of nodes is empty. Write it as node1=HOST:PORT,node2=HOST:PORT.")
     for _ in poll(READY_SECONDS_MAX, pause_seconds=SLOW_POLL_SECONDS):
         sets = [NodeSet.fetch(each, environ) for each in wanted]
+        if any(len({frozenset((*one.groups, *one.not_ready)) for one in each.reports}) > 1 for each in sets):
+            raise UsageError("The nodes of a list host different groups. Give each kind of node its own list.")
         problems = [problem for each in sets for problem in each.problems()]
         if not problems:
             break

@@ -20,7 +20,7 @@ from typing import BinaryIO
 from mufakat_server.raft.storage import CorruptSnapshot
 from mufakat_server.raft.storage.backup import Backup, verify_backup
 
-from ..errors import UsageError
+from ..errors import ClusterError, UsageError
 from .byte_progress import showing
 
 #: The FILE argument for standard input or output.
@@ -124,9 +124,18 @@ def dated_name() -> str:
 
 
 def delete_older(newest: Path, keep: int) -> list[Path]:
-    """Keeps `keep` archives in the folder of `newest`, which is always among them. Returns the deleted ones."""
+    """Keeps `keep` archives in the folder of `newest`, which is always among them. Returns the deleted ones.
+
+    Raises ClusterError instead of deleting a group that `newest` lacks.
+    """
     others = [each for each in _dated_archives(newest.parent) if each.name != newest.name]
     surplus = others[: max(0, len(others) - keep + 1)]
+    for each in surplus:
+        if lacking := _members(each) - _members(newest):
+            raise ClusterError(
+                f"{newest} was written, but no older backup was deleted: {each} also has "
+                f"{', '.join(sorted(lacking))}. Move that file away if the group no longer exists."
+            )
     for each in surplus:
         each.unlink(missing_ok=True)
     return surplus
@@ -138,6 +147,13 @@ def delete_partial(folder: Path) -> None:
         with suppress(FileNotFoundError):
             if time.time() - each.stat().st_mtime > PARTIAL_SECONDS_MAX:
                 each.unlink()
+
+
+def _members(archive: Path) -> set[str]:
+    try:
+        return set(_spans(archive))
+    except CorruptSnapshot:
+        return set()
 
 
 def _dated_archives(folder: Path) -> list[Path]:

@@ -6,6 +6,7 @@ which may differ from the committed state. The directory is not modified, and no
 
 import http.client
 import json
+import sys
 import time
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -29,7 +30,7 @@ from ..errors import ClusterError, UsageError, reason
 from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterMember, ClusterView
 from ..inspection.waiting import find_during_election
-from ..printing import ProgressLine, echo
+from ..printing import ProgressLine
 from ..remote import SURVEY_SECONDS, Reached, Remote, known_groups, remote_of
 from .backup_archive import write_archive
 from .backup_files import check_target, write_backup, write_verified
@@ -128,7 +129,8 @@ def _remote_sources(remote: Remote, group: str) -> dict[str, _Source]:
     if not all(any(each.is_ready(name) for each in nodes) for name in groups):
         nodes = remote.survey(nodes)
     if not group and (unknown := [name for name in GROUPS if name not in groups]):
-        echo(f"Note: the backup lacks {' and '.join(unknown)}. If other nodes host that, add them to `--node`.")
+        lacks = f"Warning: the backup lacks {' and '.join(unknown)}"
+        print(f"{lacks}. If other nodes host that, add them to `--node`.", file=sys.stderr)
     sources = {}
     for name in groups:
         hosts = sorted((each for each in nodes if each.hosts(name)), key=lambda each: not each.is_ready(name))

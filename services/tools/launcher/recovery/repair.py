@@ -35,13 +35,13 @@ from ..topology import Node
 from .payload_repair import Ask, repair_payloads
 
 
-def repair_node(context: LauncherContext, node_id: str) -> None:
+def repair_node(context: LauncherContext, node_id: str, address: str = "") -> None:
     """Repairs one node, and waits until it is a voter in each group again.
 
     An interrupted repair is safe. If the damaged files are not moved yet, the node still reports them, and the repair
     can be run again. If they are moved, the membership change is already done, and the node only needs a restart.
     """
-    if remote := remote_of(context.home, context.environ):
+    if remote := remote_of(context.home, context.environ, address):
         _repair_remote(remote, node_id)
         return
     context.home.require_cluster()

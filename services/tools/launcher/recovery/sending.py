@@ -30,6 +30,11 @@ WAIT_SECONDS = 90.0
 #: The nodes load their state after the restart. They get another second for each this many bytes.
 LOADED_BYTES_PER_SECOND_MIN = 1 << 20
 
+_LOST_MAJORITY = (
+    "The nodes with data may have changes that the backup lacks. If the others have lost their disks, "
+    "`mufakat recover` keeps these changes. Empty all disks and restore again only if you can do without them."
+)
+
 
 @dataclass(frozen=True, slots=True)
 class GroupRestore:
@@ -185,10 +190,8 @@ def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
                 break
             line.update(f"Waiting until `{group}` is ready.")
         else:
-            raise ClusterError(
-                f"`{group}` is not ready: {'; '.join(problems)}. Repeat the command. If most nodes still have no "
-                "data then, empty the disks of the others, and restore again."
-            )
+            advice = _LOST_MAJORITY if restore.is_sent else "Start all nodes, and repeat the command."
+            raise ClusterError(f"`{group}` is not ready: {'; '.join(problems)}. {advice}")
     finally:
         line.clear()
     ids = ", ".join(each.report.id for each in restore.nodes)
