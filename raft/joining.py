@@ -15,9 +15,9 @@ A node with any data participates at once. An empty node may have forgotten vote
 it acknowledged, so it takes no part in Raft until it is admitted. The leader first commits an entry that binds the
 node's id, and only then admits the node. The majority for that entry therefore does not include the empty node.
 
-An admitted node has an empty log until the leader's entries or snapshot arrive. Several such nodes could be a majority
-of the initial voters, and elect each other. So a node campaigns with an empty log only after it has found, since its
-start, that it may found the group.
+An admitted node has an empty log until the leader's entries or snapshot arrive. Several such nodes could be a
+majority of the initial voters, and elect each other. So a node campaigns with an empty log only if the replies of its
+peers have allowed a new group since its start.
 
 The leader also gives the group an identity, called `life` in the code (`raft.group_identity`). It tells unrelated
 logs apart, such as those before and after a restore. A node whose data has another identity reports the mismatch.
