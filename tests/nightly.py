@@ -68,7 +68,8 @@ PARTS: dict[str, Sequence[Command]] = {
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "docker": [make("test-docker")],
     "kubernetes": [make("test-kubernetes ONLY=test_changes")],
-    "kubernetes-data": [(*make("test-kubernetes"), "ONLY=not test_changes")],
+    "kubernetes-data": [(*make("test-kubernetes"), "ONLY=test_backups or test_volumes")],
+    "kubernetes-moves": [(*make("test-kubernetes"), "ONLY=not (test_changes or test_backups or test_volumes)")],
     "redis": [make("test-redis")],
     "oldest": with_dependencies("oldest", resolution="lowest-direct"),
     "newest": with_dependencies("newest", resolution="highest"),
@@ -83,7 +84,7 @@ def run_part(name: str) -> tuple[bool, str]:
     codes = [subprocess.run(command, cwd=ROOT, env=environ).returncode for command in PARTS[name]]
     minutes = (time.monotonic() - began) / 60
     note = f" (over {PART_MINUTES_MAX} minutes; split this part)" if minutes > PART_MINUTES_MAX else ""
-    return not any(codes), f"{name:<15} {minutes:5.1f} min  {'FAILED' if any(codes) else 'passed'}{note}"
+    return not any(codes), f"{name:<16} {minutes:5.1f} min  {'FAILED' if any(codes) else 'passed'}{note}"
 
 
 def main(words: Sequence[str]) -> int:

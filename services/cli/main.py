@@ -51,7 +51,7 @@ from . import members as cli_members
 from . import settings as cli_settings
 from . import storage as cli_storage
 from . import transfer as cli_transfer
-from .node_settings import ENV_FILE, settings_to_serve
+from .node_settings import ENV_FILE, check_files, settings_to_serve
 from .timeout import TIMEOUT
 
 LOG_LINES_DEFAULT = 20
@@ -113,7 +113,7 @@ def _help_of(setting: Setting) -> str:
 
 @main.command("serve")
 @ENV_FILE
-@click.option("--check", "is_check", is_flag=True, help="Only check the settings, without the files they name.")
+@click.option("--check", "is_check", is_flag=True, help="Only check the settings, certificates and tokens.")
 @_flags_of_settings
 def serve_command(env_file: Path | None, is_check: bool, **flags: str | None) -> None:
     """Run one node until SIGTERM or SIGINT.
@@ -123,6 +123,7 @@ def serve_command(env_file: Path | None, is_check: bool, **flags: str | None) ->
     check_processes_possible()
     settings, warnings = settings_to_serve(env_file, flags)
     if is_check:
+        check_files(settings)
         click.echo("\n".join([*warnings, "The settings are valid."]))
         return
     on_fatal_signals(print_signal)

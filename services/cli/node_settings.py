@@ -11,6 +11,7 @@ from mufakat_server.common.settings.env_file import EnvFile, EnvFileError, read_
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.common.settings.review import review_names, review_values
+from mufakat_server.common.settings.token_file import read_lines, tokens_in
 from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX
 from mufakat_server.services.tools.launcher.errors import UsageError
 
@@ -66,3 +67,16 @@ def settings_to_serve(path: Path | None, flags: Mapping[str, str | None]) -> tup
         # Show the warnings too, because an ignored line may be the cause of the error.
         raise UsageError("\n".join([*warnings, located(error)])) from error
     return settings, [*warnings, *map(located, review_values(settings, file.lines))]
+
+
+def check_files(settings: Settings) -> None:
+    """Reads the certificates and the token file as a starting node does. Raises UsageError."""
+    # Imported lazily, so that the other commands start fast.
+    from mufakat_server.services.base.node.tls_setup import encryption
+
+    try:
+        encryption(settings)
+        if settings.auth_tokens_file:
+            tokens_in(read_lines(settings.auth_tokens_file), settings.auth_tokens)
+    except SettingsError as error:
+        raise UsageError(f"{error}.") from error

@@ -52,7 +52,7 @@ def test_helm_can_take_over_the_resources_of_kustomize(topology):
     for kind in ("Service", "PodDisruptionBudget", "NetworkPolicy"):
         for name, each in of_kind(theirs, kind).items():
             assert of_kind(ours, kind)[name]["spec"] | {"type": 0} == each["spec"] | {"type": 0}
-    settings = of_kind(ours, "ConfigMap")["mufakat-settings"]["data"]
+    settings = {"MUFAKAT_BOOTSTRAP": "all", "MUFAKAT_REPLACE_EMPTY": "true"}
     for name, pods in of_kind(theirs, "StatefulSet").items():
         assert of_kind(ours, "StatefulSet")[name]["spec"] | {"template": 0} == pods["spec"] | {"template": 0}
         assert settings_of(ours, name, 4) == settings_of(theirs, name, 4, **settings)
@@ -92,6 +92,14 @@ def test_only_a_changed_setting_or_image_restarts_the_pods():
     assert pods("replicas=3") == pods("replicas=5,repair=true") != pods("settings.MUFAKAT_LOG_LEVEL=debug")
 
 
+def test_numeric_tag_and_removed_mappings_are_accepted():
+    nulls = "podAnnotations=null,podLabels=null,settings=null,service.annotations=null,monitoring.labels=null"
+
+    pods = of_kind(chart(f"image.tag=1234567,{EVERYTHING},{nulls}"), "StatefulSet")["mufakat"]
+
+    assert pods["spec"]["template"]["spec"]["containers"][0]["image"] == "mufakat:1234567"
+
+
 @pytest.mark.parametrize(
     ("values", "named"),
     [
@@ -101,6 +109,7 @@ def test_only_a_changed_setting_or_image_restarts_the_pods():
         ("settings.LOG_LEVEL=debug", "LOG_LEVEL"),
         ("settings.MUFAKAT_CLUSTER=a", "MUFAKAT_CLUSTER"),
         ("ingress.enabled=true", "ingress.host"),
+        ("tls.certManager.issuerRef.name=", "issuerRef"),
         ("restore.claim=old,restore.namespace=other,tls.enabled=true", "restore.ca"),
     ],
 )
@@ -115,4 +124,6 @@ def test_schema_rejects_the_settings_that_the_pods_would_override():
     pods = of_kind(chart("topology=separated"), "StatefulSet")["mufakat-lock"]["spec"]["template"]
     fixed = {each["name"] for each in pods["spec"]["containers"][0]["env"]} & {each.variable for each in SETTINGS}
 
-    assert fixed - schema["properties"]["settings"]["properties"].keys() == {"MUFAKAT_ALLOWED_HOSTS"}
+    assert fixed - schema["properties"]["settings"]["properties"].keys() == {
+        "MUFAKAT_ALLOWED_HOSTS", "MUFAKAT_BOOTSTRAP", "MUFAKAT_REPLACE_EMPTY",
+    }  # fmt: skip

@@ -35,6 +35,11 @@ def wait_for(condition, what):
     return found
 
 
+def first_pods(count):
+    """Returns what `Namespace.voters` returns for a healthy cluster of the combined topology."""
+    return {group: [f"mufakat-{number}" for number in range(count)] for group in ("lock", "queue", "cache")}
+
+
 def image_values(image):
     return "image.repository={},image.tag={}".format(*image.rsplit(":", 1))
 
@@ -60,9 +65,9 @@ class Namespace:
             words = [each for each in words if each != "--force-conflicts"]
         return self._run(["helm", "--kube-context", self.context, "--namespace", self.name, *words], code).decode()
 
-    def install(self, *words, release="mufakat", wait=True):
+    def install(self, *words, release="mufakat", wait=True, code=0):
         values = f"{SMALL},{image_values(self.images.current)}"
-        return self.helm("install", release, KUBERNETES, "--set", values, *words, *(WAIT if wait else ()))
+        return self.helm("install", release, KUBERNETES, "--set", values, *words, *(WAIT if wait else ()), code=code)
 
     def upgrade(self, values, *words, release="mufakat", code=0):
         return self.helm("upgrade", release, KUBERNETES, "--reuse-values", "--set", values, *words, *WAIT, code=code)

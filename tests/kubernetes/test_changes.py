@@ -1,17 +1,13 @@
-"""Routine changes and repairs of a cluster of the Helm chart, while an application uses it."""
+"""Routine changes of a cluster of the Helm chart, while an application uses it."""
+
+import json
 
 import pytest
 
 from tests.deployment.manifests import KUBERNETES
-from tests.kubernetes.namespace import image_values, wait_for
+from tests.kubernetes.namespace import WAIT, first_pods, image_values, wait_for
 
 pytestmark = pytest.mark.kubernetes
-
-GROUPS = ("lock", "queue", "cache")
-
-
-def first_pods(count):
-    return {group: [f"mufakat-{number}" for number in range(count)] for group in GROUPS}
 
 
 def test_helm_test_and_commands_in_a_pod_need_no_arguments(loaded):
@@ -32,14 +28,24 @@ def test_changed_setting(loaded):
         assert {"mufakat", "mufakat.example.org"} <= {*hosts.partition("=")[2].split(",")}
 
 
-def test_mistyped_setting_restarts_no_pod(loaded):
+@pytest.mark.parametrize(
+    ("values", "problem"),
+    [
+        ("settings.MUFAKAT_LOG_LEVLE=debug", "perhaps you mean MUFAKAT_LOG_LEVEL"),
+        ("tls.enabled=true,tls.optional=true", "/certs/"),
+        ("topology=separated,repair=true", "with an empty cluster"),
+        ("fullnameOverride=other,repair=true", "with an empty cluster"),
+        ("storage.size=2Gi,replicas=5", "storage.size=1Gi"),
+    ],
+)
+def test_harmful_values_change_nothing(loaded, values, problem):
     before = loaded.pod_ids()
 
-    loaded.upgrade("settings.MUFAKAT_LOG_LEVLE=debug", code=1)
+    output = loaded.upgrade(values, code=1)
 
-    log = loaded.kubectl("logs", "job/mufakat-before-upgrade", "--all-containers", "--ignore-errors")
-    assert "perhaps you mean MUFAKAT_LOG_LEVEL" in log
-    assert loaded.pod_ids() == before
+    log = loaded.kubectl("logs", "job/mufakat-before-upgrade", "--all-containers", "--ignore-errors", code=None)
+    assert problem in output + log
+    assert (loaded.pod_ids(), loaded.voters()) == (before, first_pods(3))
 
 
 @pytest.mark.parametrize("volumes", ["new", "old"])
@@ -96,31 +102,15 @@ def test_upgrade_is_refused_while_a_pod_is_missing_and_repair_overrides_that(loa
         loaded.wait_ready()
 
 
-def test_two_lost_volumes_create_no_new_group_while_the_survivor_is_away(apps):
-    apps.install()
-    apps.mufakat("mufakat-0", "cache put kept yes")
-    apps.kubectl("scale", "statefulset", "mufakat", "--replicas=2")
-    apps.wait_ready(2)
+def test_stuck_rollout_spares_the_other_pods_and_is_rolled_back(loaded):
+    """The check accepts the setting, but a node cannot create that file."""
+    loaded.helm("upgrade", "mufakat", KUBERNETES, "--reuse-values", "--set", "settings.MUFAKAT_LOG_FILE=/no/log")
+    wait_for(lambda: "cannot be written" in loaded.kubectl("logs", "mufakat-2", code=None), "the first pod fails")
 
-    apps.lose_volumes("mufakat-0", "mufakat-1")
+    loaded.kubectl("delete", "pod", "mufakat-0")
+    wait_for(lambda: "serving" in loaded.kubectl("logs", "mufakat-0", code=None), "it starts with its old settings")
+    history = json.loads(loaded.helm("history", "mufakat", "--output", "json"))
+    *_, good, _ = (each["revision"] for each in history if each["status"] != "failed")
+    loaded.helm("rollback", "mufakat", good, *WAIT)
 
-    def both_say(text):
-        return all(text in apps.kubectl("logs", f"mufakat-{number}", code=None) for number in (0, 1))
-
-    wait_for(lambda: both_say('no reply from: mufakat-2"'), "the empty pods wait for the survivor")
-    assert "no reply from: mufakat-2" in apps.mufakat("mufakat-0", "doctor", code=1)
-    apps.kubectl("scale", "statefulset", "mufakat", "--replicas=3")
-    wait_for(lambda: both_say("the group has no leader that could admit it"), "the survivor has replied")
-    assert not any("founded a new group" in apps.kubectl("logs", pod) for pod in apps.pods())
-
-    # The manual's steps for a lost majority.
-    def restart(values):
-        apps.helm("upgrade", "mufakat", KUBERNETES, "--reuse-values", "--force-conflicts", "--set", values)
-        apps.kubectl("delete", "pod", "--selector", "app.kubernetes.io/component=all")
-        apps.wait_ready()
-
-    restart("repair=true,asleep=true")
-    apps.mufakat("mufakat-2", "recover . --yes")
-    restart("asleep=false")
-    assert apps.mufakat("mufakat-0", "cache get kept").strip() == "yes"
-    assert apps.voters() == first_pods(3)
+    loaded.wait_ready()

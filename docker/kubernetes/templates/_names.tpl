@@ -60,6 +60,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end }}
 
+{{/* A value as text. `toString` would write a large number with an exponent. */}}
+{{- define "mufakat.text" -}}
+{{- kindIs "string" . | ternary . (toJson .) -}}
+{{- end }}
+
 {{/* The node settings, as a YAML mapping. */}}
 {{- define "mufakat.settings" -}}
 {{- $isRestored := or .Values.restore.claim .Values.restore.manual | not | not -}}
@@ -77,8 +82,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- $_ := set $settings "MUFAKAT_BACKUP_AGE_HOURS_MAX" (toJson .Values.backup.ageHoursMax) -}}
 {{- end -}}
 {{- range $variable, $value := .Values.settings -}}
-{{- /* `toString` would write a large number with an exponent. */ -}}
-{{- $_ := set $settings $variable (kindIs "string" $value | ternary $value (toJson $value)) -}}
+{{- $_ := set $settings $variable (include "mufakat.text" $value) -}}
 {{- end -}}
 {{- if .Values.ingress.enabled -}}
 {{- $hosts := list (get $settings "MUFAKAT_ALLOWED_HOSTS") (required "Set ingress.host." .Values.ingress.host) -}}

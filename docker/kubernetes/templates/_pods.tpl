@@ -1,3 +1,12 @@
+{{/* The settings as a JSON list of variables. The allowed hosts are missing, because they extend those of a pod. */}}
+{{- define "mufakat.env" -}}
+{{- $env := list -}}
+{{- range $name, $value := omit (include "mufakat.settings" . | fromYaml) "MUFAKAT_ALLOWED_HOSTS" -}}
+{{- $env = append $env (dict "name" $name "value" (replace "$" "$$" $value)) -}}
+{{- end -}}
+{{- toJson $env -}}
+{{- end }}
+
 {{/* The pod template of base/nodes.yaml with the names and values of this release. The arguments are the root and a set. */}}
 {{- define "mufakat.nodePod" -}}
 {{- $root := first . -}}
@@ -7,8 +16,8 @@
 {{- $pod := ($root.Files.Get "base/nodes.yaml" | fromYaml).spec.template -}}
 {{- $node := first $pod.spec.containers -}}
 
-{{- $labels := merge dict $set.selector (include "mufakat.labels" $root | fromYaml) $values.podLabels -}}
-{{- $_ := set $pod "metadata" (dict "labels" $labels "annotations" (deepCopy $values.podAnnotations)) -}}
+{{- $labels := merge dict $set.selector (include "mufakat.labels" $root | fromYaml) ($values.podLabels | default dict) -}}
+{{- $_ := set $pod "metadata" (dict "labels" $labels "annotations" (deepCopy ($values.podAnnotations | default dict))) -}}
 {{- range $field := list "nodeSelector" "tolerations" "affinity" "priorityClassName" -}}
 {{- with get $values $field }}{{ $_ := set $pod.spec $field . }}{{ end -}}
 {{- end -}}
@@ -21,13 +30,10 @@
 {{- $_ := set .secret "secretName" (get $secrets .name) -}}
 {{- end -}}
 
-{{- $_ := set $node "image" (print $values.image.repository ":" $values.image.tag) -}}
+{{- $_ := set $node "image" (print $values.image.repository ":" (include "mufakat.text" $values.image.tag)) -}}
 {{- $_ := set $node "imagePullPolicy" $values.image.pullPolicy -}}
 {{- $_ := set $node "resources" $set.resources -}}
-{{- range $node.envFrom -}}
-{{- with .secretRef }}{{ $_ := set . "name" (include "mufakat.secretName" $root) }}{{ end -}}
-{{- with .configMapRef }}{{ $_ := set . "name" (print $name "-settings") }}{{ end -}}
-{{- end -}}
+{{- $_ := set $node "envFrom" (list (dict "secretRef" (dict "name" (include "mufakat.secretName" $root)))) -}}
 
 {{- $variables := dict "SET" $set.name "PEERS" $set.peers "MUFAKAT_GROUPS" $set.groups -}}
 {{- if eq $values.topology "separated" -}}
@@ -37,15 +43,21 @@
 {{- $_ := merge $variables (dict (upper .component) .name (print (upper .component) "_PEERS") .peers) -}}
 {{- end -}}
 {{- end -}}
+
+{{- /* The settings are part of the pod, not of a ConfigMap. So an old pod keeps its settings if a rollout is stuck. */ -}}
+{{- $env := list -}}
+{{- $hosts := (include "mufakat.settings" $root | fromYaml).MUFAKAT_ALLOWED_HOSTS -}}
 {{- range $node.env -}}
 {{- if hasKey $variables .name }}{{ $_ := set . "value" (get $variables .name) }}{{ end -}}
-{{- with (.valueFrom).configMapKeyRef }}{{ $_ := set . "name" (print $name "-settings") }}{{ end -}}
+{{- if and $hosts (eq .name "MUFAKAT_ALLOWED_HOSTS") }}{{ $_ := set . "value" (print .value "," $hosts) }}{{ end -}}
+{{- if ne .name "MORE_ALLOWED_HOSTS" }}{{ $env = append $env . }}{{ end -}}
 {{- end -}}
+{{- $_ := set $node "env" (concat $env (include "mufakat.env" $root | fromJsonArray)) -}}
 {{- toYaml $pod -}}
 {{- end }}
 
 {{/*
-The pod template of a Job. It has the image, the security settings and the credentials of a node, but not its volume.
+The pod template of a Job. It has the image, the settings and the credentials of a node, but not its volume.
 The arguments are the root, the label of the Job, and its command.
 */}}
 {{- define "mufakat.jobPod" -}}
@@ -58,9 +70,9 @@ The arguments are the root, the label of the Job, and its command.
 {{- $_ := set $container "command" (last .) -}}
 {{- $_ := set $container "terminationMessagePolicy" "FallbackToLogsOnError" -}}
 {{- $_ := set $container "resources" (dict "requests" (dict "cpu" "50m" "memory" "128Mi")) -}}
-{{- $_ := set $container "env" (list
+{{- $_ := set $container "env" (concat (include "mufakat.env" $root | fromJsonArray) (list
   (dict "name" "MUFAKAT_CLUSTER" "value" (include "mufakat.members" (list $root $set 3)))
-  (dict "name" "_MUFAKAT_CALLER" "value" (print "kubectl -n " $root.Release.Namespace))) -}}
+  (dict "name" "_MUFAKAT_CALLER" "value" (print "kubectl -n " $root.Release.Namespace)))) -}}
 {{- $mounts := list -}}
 {{- range $node.volumeMounts }}{{ if ne .name "data" }}{{ $mounts = append $mounts . }}{{ end }}{{ end -}}
 {{- $_ := set $container "volumeMounts" $mounts -}}

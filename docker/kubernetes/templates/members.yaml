@@ -1,7 +1,7 @@
 {{- /*
 These Jobs run before an upgrade or a rollback changes anything. They fail if a setting is invalid or a member is not
 ready, and they add or remove the members that `replicas` needs. A rollback is a repair, so it ignores unready members.
-The main container reads the ConfigMap, which still has the settings of the running nodes.
+They connect with the new settings. So they also refuse a switch of TLS that skips `tls.optional`.
 */}}
 {{- $sets := include "mufakat.sets" . | fromJsonArray }}
 {{- range $event := list "upgrade" "rollback" }}
@@ -12,14 +12,10 @@ The main container reads the ConfigMap, which still has the settings of the runn
 
 {{- if eq $event "upgrade" }}
 {{- $check := deepCopy (first $pod.spec.containers) }}
-{{- $variables := append $check.env (dict "name" "MUFAKAT_NODE_ID" "value" (print (first $sets).name "-0")) }}
-{{- range $variable, $value := include "mufakat.settings" $ | fromYaml }}
-{{- $variables = append $variables (dict "name" $variable "value" $value) }}
-{{- end }}
+{{- $hosts := (include "mufakat.settings" $ | fromYaml).MUFAKAT_ALLOWED_HOSTS | default "" }}
 {{- $_ := set $check "name" "settings" }}
-{{- $_ := set $check "command" (list "mufakat" "serve" "--check") }}
-{{- $_ := set $check "env" $variables }}
-{{- $_ := set $check "envFrom" (list (dict "secretRef" (dict "name" (include "mufakat.secretName" $)))) }}
+{{- $_ := set $check "command" (list "mufakat" "serve" "--check" "--node-id" (print (first $sets).name "-0")) }}
+{{- $_ := set $check "env" (append $check.env (dict "name" "MUFAKAT_ALLOWED_HOSTS" "value" $hosts)) }}
 {{- $_ := set $pod.spec "initContainers" (list $check) }}
 {{- end }}
 ---

@@ -1,6 +1,6 @@
 {{- if .Values.monitoring.enabled }}
 {{- $name := include "mufakat.name" . }}
-{{- $labels := merge (include "mufakat.labels" . | fromYaml) .Values.monitoring.labels }}
+{{- $labels := merge (include "mufakat.labels" . | fromYaml) (.Values.monitoring.labels | default dict) }}
 {{- $metadata := dict "name" $name "namespace" .Release.Namespace "labels" $labels }}
 {{- $monitor := .Files.Get "monitoring/pods.yaml" | fromYaml }}
 {{- $endpoint := first $monitor.spec.podMetricsEndpoints }}

@@ -5,7 +5,6 @@
 
 {{- $nodes := $.Files.Get "base/nodes.yaml" | fromYaml }}
 {{- $pod := include "mufakat.nodePod" (list $ $set) | fromYaml }}
-{{- $_ := set $pod.metadata.annotations "checksum/settings" (include "mufakat.settings" $ | sha256sum) }}
 {{- if $.Values.asleep }}
 {{- $node := omit (first $pod.spec.containers) "startupProbe" "livenessProbe" "readinessProbe" }}
 {{- $_ := set $pod.spec "containers" (list (set $node "command" (list "sleep" "infinity"))) }}
@@ -24,7 +23,7 @@
 
 {{- $services := splitList "\n---" ($.Files.Get "base/services.yaml") }}
 {{- $clients := first $services | fromYaml }}
-{{- $_ := set $clients "metadata" (merge (dict "annotations" $.Values.service.annotations) $metadata) }}
+{{- $_ := set $clients "metadata" (merge (dict "annotations" ($.Values.service.annotations | default dict)) $metadata) }}
 {{- $_ := set $clients.spec "type" $.Values.service.type }}
 {{- $_ := set $clients.spec "selector" $set.selector }}
 ---

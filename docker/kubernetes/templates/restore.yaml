@@ -16,19 +16,20 @@ other. It is left out once all pods are ready. If it runs again anyway, it skips
 
 {{- if ne $namespace .Release.Namespace }}
 {{- $secrets := include "mufakat.secretData" . | fromYaml }}
-{{- if or (not $secrets) $secrets.MUFAKAT_AUTH_TOKENS_FILE }}
+{{- if or (not $secrets) $secrets.MUFAKAT_AUTH_TOKENS_FILE (.Values.settings).MUFAKAT_AUTH_TOKENS_FILE }}
 {{- fail "A restore from another namespace needs the generated Secret, or an existing one with MUFAKAT_AUTH_TOKENS. Otherwise use restore.manual." }}
 {{- end }}
 {{- $data := pick $secrets "MUFAKAT_AUTH_TOKENS" }}
 {{- $container := first $pod.spec.containers }}
-{{- $_ := set $container "envFrom" (list (dict "secretRef" (dict "name" $name))) }}
+{{- $tokens := dict "secretKeyRef" (dict "name" $name "key" "MUFAKAT_AUTH_TOKENS" "optional" true) }}
+{{- $_ := set $container "env" (append $container.env (dict "name" "MUFAKAT_AUTH_TOKENS" "valueFrom" $tokens)) }}
+{{- $_ := unset $container "envFrom" }}
 {{- $_ := set $container "volumeMounts" (list (dict "name" "certs" "mountPath" "/certs" "readOnly" true)) }}
 {{- $_ := set $pod.spec "volumes" (list (dict "name" "certs" "secret" (dict "secretName" $name))) }}
 {{- if .Values.tls.enabled }}
 {{- $certs := lookup "v1" "Secret" .Release.Namespace (include "mufakat.certsName" .) }}
 {{- $ca := b64enc .Values.restore.ca | default (dig "data" (include "mufakat.caKey" .) "" $certs) }}
-{{- $_ := set $data "CA" (required "A restore from another namespace needs the CA: --set-file restore.ca=FILE" $ca) }}
-{{- $_ := set $data "MUFAKAT_TLS_CA" (b64enc "/certs/CA") }}
+{{- $_ := set $data (include "mufakat.caKey" .) (required "A restore from another namespace needs the CA: --set-file restore.ca=FILE" $ca) }}
 {{- end }}
 apiVersion: v1
 kind: Secret

@@ -1,12 +1,4 @@
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ include "mufakat.name" . }}-settings
-  namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "mufakat.labels" . | nindent 4 }}
-data: {{- include "mufakat.settings" . | nindent 2 }}
 {{- if not .Values.existingSecret }}
----
 apiVersion: v1
 kind: Secret
 metadata:

@@ -1,0 +1,23 @@
+"""Tests that `mufakat serve --check` finds what would stop a node, and starts none."""
+
+import pytest
+from click.testing import CliRunner
+
+from mufakat_server.services.cli.main import main
+
+
+@pytest.mark.parametrize(
+    ("settings", "code", "text"),
+    [
+        ({}, 0, "The settings are valid."),
+        ({"MUFAKAT_BOOTSTRAP": "always"}, 2, "MUFAKAT_BOOTSTRAP"),
+        ({"MUFAKAT_TLS_CERT": "/missing/a.pem", "MUFAKAT_TLS_KEY": "/missing/a.key"}, 2, "/missing/a."),
+        ({"MUFAKAT_AUTH_TOKENS_FILE": "/missing/tokens"}, 2, "/missing/tokens"),
+    ],
+)
+def test_check(tmp_path, settings, code, text):
+    environ = {"MUFAKAT_DATA_DIR": str(tmp_path / "data"), **settings}
+
+    result = CliRunner().invoke(main, ["serve", "--check"], env=environ)
+
+    assert (result.exit_code, text in result.output, [*tmp_path.iterdir()]) == (code, True, [])
