@@ -16,6 +16,7 @@ from tests.access.tools import ADMIN, USERS, filled, variants
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 LOCK, MESSAGE = {"key": "@lock", "client_id": "c"}, {"msg_id": "#message"}
+RESTORE = {"group": "lock", "life": "r06449c1d2e3f00-9c0d1e77a1b2"}
 ITEM = {"key": "@key", "val": 1, "tags": ["@tag"]}
 
 #: The required role, and requests that together use every field with a name or an id.
@@ -36,6 +37,10 @@ REQUESTS = {
     "admin.heal": ("admin", {}),
     "admin.backup": ("admin", {"group": "lock"}),
     "admin.backup_parts": ("admin", {"group": "lock"}),
+    "admin.record_backup": ("admin", {"group": "lock"}),
+    "admin.begin_restore": ("admin", {**RESTORE, "size": 1}),
+    "admin.restore_part": ("admin", {**RESTORE, "offset": 0, "base64": ""}),
+    "admin.finish_restore": ("admin", {"restores": [RESTORE]}),
     "admin.hash": ("admin", {"group": "lock"}),
     "admin.repair": ("admin", {}),
     "admin.check_payloads": ("admin", {}),
@@ -107,7 +112,11 @@ REQUESTS = {
     "cache.history": ("reader", {"prefix": "@"}),
 }
 #: These requests pass the access checks, and then fail: the cluster is healthy, and has no such node.
-FAILING = {"admin.repair": 400, "admin.transfer_leader": 409}
+FAILING = {
+    "admin.repair": 400,
+    "admin.transfer_leader": 409,
+    **dict.fromkeys(("admin.begin_restore", "admin.restore_part", "admin.finish_restore"), 409),
+}
 
 
 def test_the_table_has_every_operation():

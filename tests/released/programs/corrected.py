@@ -43,6 +43,9 @@ CORRECTED: dict[str, str] = {
             "8ce8e026.queues: GET /queue/stats queue: .answer.",
         )
     },
+    "a6f0564.operator: mufakat backup $folder/none.backup: .code was 2, and is 0": (
+        "A backup without `--group` was a usage error. It now contains all groups."
+    ),
     "fc3f489: .up.--topology": _REMEMBERED,
     "fc3f489: .up.--port-offset": _REMEMBERED,
     "fc3f489: .restore.--topology": _REMEMBERED,
