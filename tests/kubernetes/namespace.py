@@ -83,6 +83,11 @@ class Namespace:
         stdin = ["--stdin"] if "input" in options else []
         return self.kubectl("exec", *stdin, pod, "--", "mufakat", *line.split(), **options)
 
+    def problems(self, pod, options=""):
+        """Returns the findings of `doctor`, except that the test's host is busy."""
+        report, _ = json.JSONDecoder().raw_decode(self.mufakat(pod, f"doctor --json {options}", code=None))
+        return [each["what"] for each in report["findings"] if "The node paused" not in each["what"]]
+
     def pods(self, component="all"):
         found = self.get("pods", "--selector", f"app.kubernetes.io/component={component}")["items"]
         return {each["metadata"]["name"]: each for each in found}

@@ -94,7 +94,7 @@ def test_backup_and_restore_through_pipes_and_from_a_claim_with_tls(apps, other,
     apps.install("--set", "tls.enabled=true,backup.enabled=true")
     before, _ = data_of(apps, "mufakat-0", "https://mufakat:8000", "fill")
     assert "Succeeded" in apps.helm("test", "mufakat")
-    assert "Nothing is wrong" in apps.mufakat("mufakat-0", "doctor --node localhost:8000")
+    assert apps.problems("mufakat-0", "--node localhost:8000") == []
     backup = apps.mufakat("mufakat-0", "backup -", is_text=False)
     assert "intact" in apps.mufakat("mufakat-1", "verify-backup -", input=backup)
     apps.kubectl("create", "job", "now", "--from", "cronjob/mufakat-backup")

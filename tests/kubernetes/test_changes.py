@@ -12,7 +12,7 @@ pytestmark = pytest.mark.kubernetes
 
 def test_helm_test_and_commands_in_a_pod_need_no_arguments(loaded):
     assert "Succeeded" in loaded.helm("test", "mufakat")
-    assert "3 nodes respond and are ready" in loaded.mufakat("mufakat-1", "doctor")
+    assert loaded.problems("mufakat-1") == []
     assert loaded.mufakat("mufakat-1", "status").count("running") == 9
     assert loaded.voters() == first_pods(3)
     assert f"kubectl -n {loaded.name} logs POD" in loaded.mufakat("mufakat-1", "logs", code=4)

@@ -55,7 +55,7 @@ def test_cluster_of_a_release_upgrades_in_place(apps, tmp_path):
     with apps.without_failed_calls("from 8ce8e026 with kustomize"):
         apply(apps, tmp_path, "current", apps.images.current, "MUFAKAT_JOIN=true")
         apps.wait_ready()
-    assert "Nothing is wrong" in apps.mufakat("mufakat-0", "doctor")
+    assert apps.problems("mufakat-0") == []
 
     # Without the chart's settings, a lost volume needs this command. It works in the pod that has lost it.
     with apps.without_failed_calls("a lost volume with kustomize"):
