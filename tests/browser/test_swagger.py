@@ -27,7 +27,8 @@ TRY_ALL = """async () => {
 def execute(page, path, body=None):
     """Tries an operation, and returns the locator of its result."""
     operation = page.locator(".opblock", has=page.locator(f'[data-path="{path}"]')).first
-    operation.locator(".opblock-summary-control").click()
+    # The click changes the URL's fragment. It loads no page, and Playwright's wait for that navigation can time out.
+    operation.locator(".opblock-summary-control").click(no_wait_after=True)
     operation.get_by_role("button", name="Try it out").click()
     if body is not None:
         operation.get_by_role("textbox").last.fill(json.dumps(body))

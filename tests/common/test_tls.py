@@ -102,14 +102,18 @@ def test_an_expired_or_future_certificate_is_not_reloaded(authority: Authority) 
 
     authority.issue("a", not_before=now - 2 * some, not_after=now - some)
     assert [False, False] == [each.renew() for each in both]
-    authority.issue("a", not_before=now + some, not_after=now + timedelta(days=1))
+    authority.issue("a", not_before=now + timedelta(hours=1), not_after=now + timedelta(days=1))
     assert [False, False] == [each.renew() for each in both]
 
-    until = time.monotonic() + 10
+    # A busy host may reach this time at any point, so only the moment of the reload is checked.
+    valid = datetime.now(UTC).replace(microsecond=0) + some
+    authority.issue("a", not_before=valid, not_after=now + timedelta(days=1))
+    until = time.monotonic() + 30
     for each in both:
         while not each.renew():
             assert time.monotonic() < until, "the certificate was not loaded after it became valid"
             time.sleep(0.05)
+        assert datetime.now(UTC) >= valid
 
 
 @pytest.mark.parametrize(("mutual_name", "file"), [("", "cert"), ("a", "ca")])
