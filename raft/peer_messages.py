@@ -103,7 +103,8 @@ class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     member: NodeId
     #: The client address, `host:port`. The peer port is derived from it.
     address: str = ""
-    #: The id of the member's data directory. The action "bind" records it. With it, "remove" spares any other one.
+    #: The id of the member's data directory. The action "bind" records this id. If it is set for "remove", the
+    #: member is removed only while it has this id.
     incarnation: str = ""
 
 

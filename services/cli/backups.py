@@ -185,8 +185,8 @@ def restore_command(
     if data_dir is not None and (address or env_file):
         raise UsageError("--node and --env-file are for running nodes, and --data-dir is for a stopped node.")
     address = _address(address, env_file)
-    # MUFAKAT_NODES alone does not count, because it often stays exported while a local cluster is restored.
     home = Home.from_environ(os.environ)
+    # MUFAKAT_NODES alone does not count, because it often stays exported while a local cluster is restored.
     is_in_a_node = data_dir is None and topology is None and node_addresses(os.environ) and home.cluster() is None
     remote = remote_of(home, os.environ, address) if address or is_in_a_node else None
     if is_data_allowed and remote is None:

@@ -43,8 +43,9 @@ def find_here() -> ConnectionInfo | None:
 def find_of_node(given: Sequence[str]) -> ConnectionInfo | None:
     """Returns the cluster of the node whose settings are in the environment, as in a container.
 
-    Returns None if `mufakat up` has a cluster here. Also returns None if one of the `given` addresses is on a host
-    that the settings do not name, so that no other server receives the token.
+    The result contains the admin token, which no other server may receive. So the result is None unless the settings
+    name the host of each `given` address, or that host is loopback. It is also None if `mufakat up` has a cluster
+    here.
     """
     if LauncherContext.from_environ().home.cluster() is not None:
         return None

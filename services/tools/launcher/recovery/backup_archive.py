@@ -87,11 +87,13 @@ def _spans(path: Path) -> dict[str, range]:
             for member in archive.infolist():
                 if member.compress_type != zipfile.ZIP_STORED:
                     raise CorruptSnapshot(str(path), member.header_offset, "the archive is compressed; unzip it")
+                # Damage can make the offset negative. The verification of the member then fails.
                 file.seek(max(0, member.header_offset))
                 _, name_bytes, extra_bytes = _MEMBER_HEADER.unpack(file.read(_MEMBER_HEADER.size))
                 start = file.tell() + name_bytes + extra_bytes
                 spans[member.filename] = range(start, start + member.file_size)
         except (zipfile.BadZipFile, NotImplementedError, ValueError, OverflowError, struct.error) as error:
+            # `zipfile` raises NotImplementedError if damage has changed a member's version number.
             raise CorruptSnapshot(str(path), 0, f"the archive is incomplete or damaged ({error})") from error
     # The index has no checksum. A wrong length makes the rest of it look like a comment, which would hide members.
     if not spans or any(member.comment or b"PK\x01\x02" in member.extra for member in archive.infolist()):
