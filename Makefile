@@ -123,8 +123,9 @@ scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes
 monitoring: $(RUN)  ## monitor the cluster with the installed Prometheus: PORT=n
 	@$(BIN)/python -m docker.monitoring.local $(if $(PORT),--port $(PORT))
 
-demo: $(DEV)  ## show a cluster under load while its leader is killed
-	@$(BIN)/python -m bench.demo --picture docs/images/failover.png
+demo: $(DEV)  ## show a cluster under load while its leader is killed: PICTURE=file
+	@mkdir -p build
+	@$(BIN)/python -m bench.demo --picture $(or $(PICTURE),build/failover.png)
 
 ##@ Development
 
@@ -209,8 +210,9 @@ chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minute
 chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
 
-soak: $(DEV)  ## load the queues for twelve minutes, and check memory, throttling and keys: SECONDS=n ONLY=library|sqs
-	@$(BIN)/python -m bench.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ONLY),--only "$(ONLY)")
+soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECONDS=n SEED=n ONLY=protocol (partitions as root)
+	@$(BIN)/python -m tests.chaos.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) \
+		$(if $(ONLY),--only "$(ONLY)")
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 

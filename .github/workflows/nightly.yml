@@ -60,10 +60,11 @@ jobs:
 
   soak:
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 80
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: make soak
+      # Partitions need root.
+      - run: sudo env "PATH=$PATH" make soak

@@ -1,12 +1,13 @@
-"""Injects faults into nodes: kill, graceful stop, freeze and partition. Half of the faults hit a leader."""
+"""Injects faults into nodes: kill, graceful stop, freeze, partition and a lost disk."""
 
 import asyncio
 import random
+import shutil
 import signal
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from bench.nodes import Nodes
 #: Longer than a lease plus an election.
 FAULT_S = 2.0
 CALM_S = 2.5
+STOP_SECONDS_MAX = 30.0
 
 
 class Faults:
@@ -29,14 +31,16 @@ class Faults:
         self._random = chance
         self.counts: Counter[str] = Counter()
 
+    @property
+    def can_cut(self) -> bool:
+        return self._networks is not None
+
     def sentence(self) -> str:
         return f"faults: {', '.join(f'{name} {count}' for name, count in sorted(self.counts.items()))}"
 
     async def run(self, until: float) -> None:
-        """Injects faults until shortly before the monotonic time `until`, so that the last fault ends in time."""
-        faults = [self._kill, self._freeze, self._stop]
-        if self._networks is not None:
-            faults.append(self._cut)
+        """Injects short faults, half of them into a leader. The last one ends before the monotonic time `until`."""
+        faults = [self.kill, self.freeze, self.stop, *([self.cut] if self.can_cut else [])]
         every = [(fault, on_leader) for fault in faults for on_leader in (True, False)]
         plan: list[tuple[Callable[[int], Awaitable[None]], bool]] = []
         await asyncio.sleep(CALM_S)
@@ -44,38 +48,43 @@ class Faults:
             if not plan:
                 plan = self._random.sample(every, len(every))
             fault, on_leader = plan.pop()
-            leader = await self._leader()
+            leader = await self.leader()
             if leader is not None:
                 others = [number for number in range(len(self._nodes.ids)) if number != leader]
-                name = fault.__name__.strip("_")
-                self.counts[f"{name} {'leader' if on_leader else 'follower'}"] += 1
+                self.counts[f"{fault.__name__} {'leader' if on_leader else 'follower'}"] += 1
                 await fault(leader if on_leader else self._random.choice(others))
             await asyncio.sleep(CALM_S)
 
-    async def _kill(self, target: int) -> None:
+    async def kill(self, target: int, seconds: float = 1.5) -> None:
         await asyncio.to_thread(self._nodes.kill, target)
-        await asyncio.sleep(1.5)
+        await asyncio.sleep(seconds)
         self._nodes.start(target)
 
-    async def _stop(self, target: int) -> None:
+    async def wipe(self, target: int, seconds: float) -> None:
+        await asyncio.to_thread(self._nodes.kill, target)
+        await asyncio.to_thread(shutil.rmtree, self._nodes.home / self._nodes.ids[target])
+        await asyncio.sleep(seconds)
+        self._nodes.start(target)
+
+    async def stop(self, target: int) -> None:
         """Restarts a node gracefully. A leader transfers leadership, so the leader changes while leases are valid."""
         self._nodes.signal(target, signal.SIGTERM)
-        await asyncio.sleep(1.0)
-        await asyncio.to_thread(self._nodes.kill, target)
+        if code := await asyncio.to_thread(self._nodes.processes[target].wait, STOP_SECONDS_MAX):
+            raise RuntimeError(f"{self._nodes.ids[target]} stopped with exit code {code}")
         self._nodes.start(target)
 
-    async def _freeze(self, target: int) -> None:
+    async def freeze(self, target: int, seconds: float = FAULT_S) -> None:
         self._nodes.signal(target, signal.SIGSTOP)
-        await asyncio.sleep(FAULT_S)
+        await asyncio.sleep(seconds)
         self._nodes.signal(target, signal.SIGCONT)
 
-    async def _cut(self, target: int) -> None:
+    async def cut(self, target: int, seconds: float = FAULT_S) -> None:
         assert self._networks is not None
         self._networks.isolate(target)
-        await asyncio.sleep(FAULT_S)
+        await asyncio.sleep(seconds)
         self._networks.heal()
 
-    async def _leader(self) -> int | None:
+    async def leader(self) -> int | None:
         """Returns the index of the leader of a random group, or None if no node reports a leader."""
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=1)) as session:
             for host, port in self._nodes.addresses:
@@ -91,7 +100,9 @@ class Faults:
 
 
 @contextmanager
-def faulty_nodes(first_port: int, groups: str) -> Iterator[tuple[Nodes, Networks | None]]:
+def faulty_nodes(
+    first_port: int, redis_ports: Sequence[int] = (), **environ: str
+) -> Iterator[tuple[Nodes, Networks | None]]:
     """Runs three ready nodes. If the host permits network namespaces, the nodes can also be partitioned."""
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mufakat-chaos-")))
@@ -103,7 +114,7 @@ def faulty_nodes(first_port: int, groups: str) -> Iterator[tuple[Nodes, Networks
         hosts = networks.hosts if networks else ("127.0.0.1",) * 3
         addresses = [(host, first_port + number) for number, host in enumerate(hosts)]
         prefixes = networks.prefixes if networks else ()
-        nodes = Nodes(home, addresses, prefixes=prefixes, MUFAKAT_GROUPS=groups)
+        nodes = Nodes(home, addresses, prefixes=prefixes, redis_ports=redis_ports, **environ)
         stack.callback(nodes.stop_all)
         nodes.start_all()
         nodes.wait_ready()

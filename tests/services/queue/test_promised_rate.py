@@ -1,4 +1,4 @@
-"""Tests the default limits at the promised rate. `make soak` does the same in real time, if its host is that fast."""
+"""Tests the default limits at the promised rate. The time is virtual, because few hosts are that fast."""
 
 import pytest
 

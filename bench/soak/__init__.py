@@ -1,1 +1,0 @@
-"""The soak test of the queues. It runs longer than the nodes keep idempotency keys and deduplication ids."""

@@ -1,0 +1,95 @@
+"""Runs locks, queues and a full cache through all protocols for an hour, with a fault every minute."""
+
+import argparse
+import json
+import random
+import shutil
+import traceback
+from collections import Counter
+from pathlib import Path
+
+import uvloop
+
+from bench.nodes import Nodes
+from bench.program import run_program
+from tests.chaos.faults import Faults, faulty_nodes
+from tests.chaos.soak import chart
+from tests.chaos.soak.resources import FULL_SECONDS, Verdict
+from tests.chaos.soak.run import SAMPLE_SECONDS, Soak
+from tests.chaos.soak.workload import CLIENTS
+
+FIRST_PORT = 13_340
+REDIS_PORTS = (13_350, 13_351, 13_352)
+SETTINGS = {
+    "MUFAKAT_BOOTSTRAP": "all",
+    "MUFAKAT_REPLACE_EMPTY": "true",
+    # With the default sizes, the log of the locks would not even fill its first file in an hour.
+    "MUFAKAT_SNAPSHOT_ENTRIES": "10000",
+    "MUFAKAT_SNAPSHOT_BYTES": str(32 << 20),
+    "MUFAKAT_LOG_RETAINED_BYTES_MAX": str(2 << 20),
+    "MUFAKAT_WAL_SEGMENT_BYTES": str(2 << 20),
+}
+LABELS = {True: "ok", False: "FAILED", None: "skipped"}
+FINDINGS_SHOWN_MAX = 20
+
+
+def report(soak: Soak, verdicts: list[Verdict]) -> list[str]:
+    calls, faults = soak.workload.calls, soak.schedule.done
+    kinds = Counter(each.kind for each in faults)
+    recovery_s = max((each.recovery_s for each in faults), default=0)
+    return [
+        f"faults: {listed(kinds)}; the slowest recovery took {recovery_s:.1f} s",
+        f"calls: {listed(calls.done)}",
+        f"failed calls: {listed(calls.failed)}",
+        *(f"{LABELS[passed]:8}{text}" for passed, text in verdicts),
+    ]
+
+
+def listed(counts: Counter[str]) -> str:
+    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items())) or "none"
+
+
+def verdict_of(wrong: list[str]) -> Verdict:
+    first = f"{len(wrong)} lost writes, overlapping holds, stale reads, stalls or unexpected errors"
+    return Verdict(not wrong, "\n          ".join([first, *wrong[:FINDINGS_SHOWN_MAX]]))
+
+
+def save(soak: Soak, nodes: Nodes, folder: Path) -> None:
+    for node_id in nodes.ids:
+        shutil.copy(nodes.home / f"{node_id}.log", folder)
+    (folder / "samples.json").write_text(json.dumps({"samples": soak.samples, "faults": soak.schedule.done}))
+    if soak.samples:
+        chart.draw(soak.samples, soak.schedule.done, folder / "soak.png")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.chaos.soak", description=__doc__)
+    parser.add_argument("--seconds", type=int, default=FULL_SECONDS, help="default: %(default)s")
+    parser.add_argument("--only", choices=CLIENTS, help="default: all protocols")
+    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
+    parser.add_argument("--output", type=Path, default=Path("build/soak"), help="default: %(default)s")
+    options = parser.parse_args()
+    if options.seconds < SAMPLE_SECONDS:
+        parser.error(f"--seconds must be at least {SAMPLE_SECONDS}")
+    options.output.mkdir(parents=True, exist_ok=True)
+    print(f"Seed {options.seed}, {options.seconds} s.", flush=True)
+    with faulty_nodes(FIRST_PORT, REDIS_PORTS, **SETTINGS) as (nodes, networks):
+        redis = [(host, port) for (host, _), port in zip(nodes.addresses, REDIS_PORTS, strict=True)]
+        names = [options.only] if options.only else CLIENTS
+        addresses = {name: redis if name == "redis" else nodes.addresses for name in names}
+        faults = Faults(nodes, networks, random.Random(options.seed))
+        soak = Soak(nodes, faults, addresses, options.seconds, options.seed)
+        try:
+            verdicts = uvloop.run(soak.run())
+        except Exception:
+            traceback.print_exc()
+            verdicts = [Verdict(False, "the run ended early; see the error above")]
+        finally:
+            save(soak, nodes, options.output)
+    verdicts.append(verdict_of(soak.workload.wrong))
+    print(*report(soak, verdicts), f"The chart and the logs of the nodes are in {options.output}.", sep="\n")
+    return int(any(each.passed is False for each in verdicts))
+
+
+if __name__ == "__main__":
+    run_program(main)

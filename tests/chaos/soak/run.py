@@ -1,0 +1,160 @@
+"""Runs the programs and the faults together, and then checks the final state."""
+
+import asyncio
+import random
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from statistics import median
+
+import mufakat
+from bench.nodes import Nodes
+from bench.users import Address
+from tests.chaos.faults import Faults
+from tests.chaos.soak import resources
+from tests.chaos.soak.clients import Library, Redis
+from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample, Verdict
+from tests.chaos.soak.schedule import SURVIVOR, Schedule, ask
+from tests.chaos.soak.workload import CLIENTS, Workload
+
+SAMPLE_SECONDS = 5
+#: A shorter run has shorter intervals, so that it still meets each fault.
+FAULT_SECONDS, FAULT_SECONDS_MIN = 60, 15
+#: Every operation must succeed at least once in this time, except while the consumers pause.
+STALL_SECONDS_MAX = 30
+#: The user's key is repeated after nine minutes, or after three quarters of a shorter run.
+KEY_SECONDS = 540
+DRAIN_SECONDS_MAX = 120
+ALIKE_SECONDS_MAX = 60
+#: The programs fill a cache of this size within three minutes.
+CACHE_BYTES = 64 << 20
+
+
+class Soak:
+    def __init__(
+        self, nodes: Nodes, faults: Faults, addresses: Mapping[str, Sequence[Address]], seconds: int, seed: int
+    ) -> None:
+        self._nodes = nodes
+        self._seconds = seconds
+        self._began_s = time.monotonic()
+        self._addresses = addresses
+        self.workload = Workload(addresses, min(resources.PERIOD_SECONDS, seconds / 2), seed)
+        self.schedule = Schedule(nodes, faults, random.Random(seed), self._clock)
+        self.samples: list[Sample] = []
+        #: The count of each operation's successes, and the time at which it last rose.
+        self._progress: dict[str, tuple[int, float]] = {}
+
+    def _clock(self) -> float:
+        return time.monotonic() - self._began_s
+
+    async def run(self) -> list[Verdict]:
+        assert await ask(self._nodes, 0, "/admin/limits", {"group": "cache", "limits": {"bytes_max": CACHE_BYTES}})
+        interval_s = min(FAULT_SECONDS, max(FAULT_SECONDS_MIN, self._seconds / 60))
+        urls = ["http://{}:{}".format(*each) for each in self._nodes.addresses]
+        async with mufakat.connect(urls, timeout=30) as client, asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.workload.consume())
+            async with asyncio.TaskGroup() as load:
+                load.create_task(self.workload.run())
+                # The survivor's last restart leaves it half of the warm-up to reach its usual memory.
+                load.create_task(self.schedule.run(self._seconds, interval_s, resources.WARM_UP_SECONDS / 2))
+                key = load.create_task(self._repeat_key(client.queue("keyed")))
+                await self._watch()
+                self.workload.stop()
+            print("Draining the queues, and comparing the nodes.", flush=True)
+            queues = [await self._drain(client, name) for name in self._addresses]
+            self.workload.stop_consuming()
+        await self._read_counters()
+        return [
+            *queues,
+            key.result(),
+            *[await self._compare(group) for group in ("lock", "queue", "cache")],
+            await self._check_cache(),
+            *(self._check_log(node_id) for node_id in self._nodes.ids),
+            *(resources.levels_off(self.samples, SURVIVOR, resource) for resource in (MEMORY, FILES)),
+            *(resources.levels_off(self.samples, number, DISK) for number in range(len(self._nodes.ids))),
+        ]
+
+    async def _watch(self) -> None:
+        """Takes samples until the time is over. Ends early after a violation, to keep the logs of that moment."""
+        while self._clock() < self._seconds and not self.workload.wrong:
+            await asyncio.sleep(SAMPLE_SECONDS)
+            numbers = range(len(self._nodes.ids))
+            usages = [await asyncio.to_thread(resources.usage_of, self._nodes, number) for number in numbers]
+            latency = {name: (median(each), max(each)) for name, each in self.workload.durations.items()}
+            self.workload.durations.clear()
+            self.samples.append(Sample(self._clock(), usages, self.workload.backlog, latency))
+            self._check_progress(self.workload.calls.done)
+            if len(self.samples) % 6 == 0:
+                print(self._status(), flush=True)
+        if self.workload.wrong:
+            raise RuntimeError(f"a violation after {self._clock():.0f} s")
+
+    def _check_progress(self, done: Counter[str]) -> None:
+        for what, count in done.items():
+            before, since_s = self._progress.get(what, (0, 0.0))
+            if count > before:
+                self._progress[what] = (count, self._clock())
+            elif self._clock() - since_s > STALL_SECONDS_MAX and not what.endswith("receive"):
+                self.workload.wrong.append(f"no {what} has succeeded for {STALL_SECONDS_MAX} s")
+
+    def _status(self) -> str:
+        sample, calls = self.samples[-1], self.workload.calls
+        usages = "; ".join(
+            f"{resource}: " + " ".join(f"{each[resource]:.0f}" if each else "-" for each in sample.nodes)
+            for resource in (MEMORY, DISK, FILES)
+        )
+        counts = f"{calls.done.total():,} calls, {calls.failed.total():,} failed, backlog {sample.backlog:,}"
+        return f"{sample.seconds:5.0f} s of {self._seconds}: {counts}; {usages}"
+
+    async def _repeat_key(self, queue: mufakat.Queue) -> Verdict:
+        seconds = min(KEY_SECONDS, self._seconds * 0.75)
+        first = await queue.send("order", key="order-1")
+        await asyncio.sleep(seconds)
+        second = await queue.send("order", key="order-1")
+        return Verdict(first == second, f"a user's key gave message {first}, and {second} after {seconds:.0f} s")
+
+    async def _drain(self, client: mufakat.Client, name: str) -> Verdict:
+        """Waits until a queue is empty, and checks that no send was lost or executed twice."""
+        messages, queue = self.workload.messages[name], CLIENTS[name].queue
+        until = time.monotonic() + DRAIN_SECONDS_MAX
+        while True:
+            if name == "redis":
+                left, enqueued = await Redis.count_entries(self._addresses[name][SURVIVOR])
+            else:
+                stats = await client.queue(queue).stats()
+                left, enqueued = stats["ready"] + stats["held_up"] + stats["in_flight"], stats["enqueued_total"]
+            if not left or time.monotonic() > until:
+                break
+            await asyncio.sleep(0.5)
+        messages.finish()
+        passed = not left and 0 < messages.sent <= enqueued == messages.consumed
+        return Verdict(passed, f"{messages.sentence()}, {enqueued:,} enqueued, {left:,} left")
+
+    async def _read_counters(self) -> None:
+        client = Library(self._nodes.addresses)
+        try:
+            await self.workload.read_counters(client)
+        finally:
+            await client.close()
+
+    async def _compare(self, group: str) -> Verdict:
+        """Compares the states of all nodes at one index."""
+        until = time.monotonic() + ALIKE_SECONDS_MAX
+        while time.monotonic() < until:
+            asked = (ask(self._nodes, number, f"/admin/hash?group={group}") for number in range(len(self._nodes.ids)))
+            answers = await asyncio.gather(*asked)
+            if all(answers) and len({each["applied_index"] for each in answers}) == 1:
+                is_equal, index = len({each["hash"] for each in answers}) == 1, answers[0]["applied_index"]
+                return Verdict(is_equal, f"{group}: the nodes {'agree' if is_equal else 'differ'} at index {index:,}")
+        return Verdict(False, f"{group}: the nodes did not reach one index")
+
+    async def _check_cache(self) -> Verdict:
+        answer = await ask(self._nodes, SURVIVOR, "/admin/limits?group=cache")
+        used = answer["groups"]["cache"]["bytes_max"]["used"]
+        is_full = used > 0.9 * CACHE_BYTES
+        return Verdict(used <= CACHE_BYTES if is_full else None, f"the cache is {used / CACHE_BYTES:.0%} full")
+
+    def _check_log(self, node_id: str) -> Verdict:
+        text = (self._nodes.home / f"{node_id}.log").read_text("utf-8", "replace")
+        count = sum("Traceback" in line or '"exception"' in line for line in text.splitlines())
+        return Verdict(not count, f"{node_id} has logged {count} exceptions")

@@ -1,0 +1,182 @@
+"""The programs of the soak test. They run at a fixed pace, so that each period has the same load."""
+
+import asyncio
+import random
+import time
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import count
+from typing import Any
+
+import mufakat
+from bench.users import Address
+from tests.chaos.checkers import Calls, Counters, Holds, Messages
+from tests.chaos.soak import clients
+from tests.chaos.soak.clients import CALL_SECONDS, LOCK_WAIT_SECONDS, NoResponse
+
+CLIENTS = {"library": clients.Library, "http": clients.Http, "redis": clients.Redis, "sqs": clients.Sqs}
+
+SHARED_LOCKS = 3
+#: One lock is held for up to this long, so that it is held during each fault.
+LONG_HOLD_SECONDS = 8.0
+COUNTERS = 5
+BATCH = 10
+#: A queue keeps the large payloads on disk. The stream gets only small ones, because it is a part of the cache.
+SMALL_BYTES, LARGE_BYTES = 100, 1_500
+VALUE_BYTES = 8_000
+#: This number of the latest values must be in the cache. They fill a small part of it.
+RECENT_VALUES = 200
+
+Step = Callable[[Any, str], Awaitable[None]]
+
+
+def text_of(number: int, size: int) -> str:
+    """Returns a text that depends on the number in all its parts, so that mixed or damaged texts are noticed."""
+    return (f"{number}:" * size)[:size]
+
+
+class Workload:
+    def __init__(self, addresses: Mapping[str, Sequence[Address]], period_s: float, seed: int) -> None:
+        """`addresses` has the nodes for each protocol to use. A backlog grows for half of `period_s`."""
+        self._addresses = addresses
+        self._period_s = period_s
+        self._random = random.Random(seed)
+        self._began_s = time.monotonic()
+        self._is_running = self._is_consuming = True
+        self._numbers = count()
+        self._recent: deque[int] = deque(maxlen=RECENT_VALUES)
+        self.wrong: list[str] = []
+        self.calls = Calls(self.wrong, (mufakat.MufakatError, NoResponse))
+        self.messages = {name: Messages(self.wrong, name) for name in addresses}
+        self._holds = Holds(self.wrong)
+        self._counters = Counters(self.wrong)
+        #: The durations of the latest calls that do not wait on purpose, by protocol. The reader clears them.
+        self.durations: defaultdict[str, list[float]] = defaultdict(list)
+
+    @property
+    def backlog(self) -> int:
+        return sum(max(0, each.sent - each.consumed) for each in self.messages.values())
+
+    async def run(self) -> None:
+        """Returns after `stop`. The consumers run separately, because they outlast the other programs."""
+        #: The method that a step needs, the step, and the mean time between its starts.
+        steps: list[tuple[str, Step, float]] = [
+            *[("lock", self._lock, 0.1)] * 2,
+            ("lock", self._lock_long, 0.2),
+            ("send", self._send, 0.1),
+            ("increment", self._increment, 0.1),
+            *[("get", self._read, 0.05)] * 2,
+            ("put", self._fill, 0.05),
+        ]
+        async with asyncio.TaskGroup() as tasks:
+            for name in self._addresses:
+                for method, step, pause_s in steps:
+                    if hasattr(CLIENTS[name], method):
+                        tasks.create_task(self._repeat(name, step, pause_s, lambda: self._is_running))
+
+    async def consume(self) -> None:
+        """Returns after `stop_consuming`."""
+        async with asyncio.TaskGroup() as tasks:
+            for name in self._addresses:
+                # A receive gets 50 messages, or 10 through SQS. Each queue drains at five times its rate of sends.
+                for _ in range(5 if name == "sqs" else 1):
+                    tasks.create_task(self._repeat(name, self._receive, 0.1, lambda: self._is_consuming))
+
+    def stop(self) -> None:
+        self._is_running = False
+
+    def stop_consuming(self) -> None:
+        self._is_consuming = False
+
+    async def read_counters(self, client: Any) -> None:
+        for number in range(COUNTERS):
+            await self._read_counter(client, f"counter-{number}")
+
+    async def _repeat(self, name: str, step: Step, pause_s: float, goes_on: Callable[[], bool]) -> None:
+        client = CLIENTS[name](self._addresses[name])
+        try:
+            while goes_on():
+                next_s = time.monotonic() + 2 * pause_s * self._random.random()
+                await step(client, name)
+                await asyncio.sleep(next_s - time.monotonic())
+        finally:
+            await client.close()
+
+    @contextmanager
+    def _timed(self, name: str, operation: str) -> Iterator[None]:
+        began = time.monotonic()
+        with self.calls.watch(f"{name} {operation}", CALL_SECONDS):
+            yield
+        self.durations[name].append(time.monotonic() - began)
+
+    async def _lock(self, client: Any, name: str) -> None:
+        # New names reveal state that a node keeps for each lock that it has ever seen.
+        is_new = self._random.random() < 0.3
+        key = f"new-{next(self._numbers)}" if is_new else f"shared-{self._random.randrange(SHARED_LOCKS)}"
+        await self._hold(client, name, key, 0.02)
+
+    async def _lock_long(self, client: Any, name: str) -> None:
+        await self._hold(client, name, "long", LONG_HOLD_SECONDS)
+
+    async def _hold(self, client: Any, name: str, key: str, seconds_max: float) -> None:
+        # Redis locks are keys of the cache, so they do not exclude the holders in the lock service.
+        key = f"redis-{key}" if name == "redis" else key
+        with self.calls.watch(f"{name} lock", LOCK_WAIT_SECONDS + seconds_max + 2 * CALL_SECONDS):
+            async with client.lock(key) as hold:
+                if hold and hold.safe():
+                    self._holds.begin(key, hold.token)
+                    self.calls.done[f"{name} hold"] += 1
+                    until = time.monotonic() + self._random.random() * seconds_max
+                    while (left_s := until - time.monotonic()) > 0:
+                        await asyncio.sleep(min(left_s, 0.05))
+                        if hold.safe():
+                            self._holds.work(key, hold.token)
+
+    @staticmethod
+    def _payload(name: str, number: int) -> str:
+        return text_of(number, LARGE_BYTES if number % 2 and name != "redis" else SMALL_BYTES)
+
+    async def _send(self, client: Any, name: str) -> None:
+        with self._timed(name, "send"), self.messages[name].sending(BATCH) as numbers:
+            await client.send([self._payload(name, number) for number in numbers])
+
+    async def _receive(self, client: Any, name: str) -> None:
+        if self._is_running and (time.monotonic() - self._began_s) % self._period_s < self._period_s / 2:
+            return
+        with self.calls.watch(f"{name} receive", 1 + 2 * CALL_SECONDS):
+            await client.receive(partial(self._on_message, name))
+
+    def _on_message(self, name: str, payload: str) -> None:
+        number = int(payload.partition(":")[0])
+        self.messages[name].consume(number)
+        if payload != self._payload(name, number):
+            self.wrong.append(f"message {number} of {name} is damaged")
+
+    async def _increment(self, client: Any, name: str) -> None:
+        key = f"counter-{self._random.randrange(COUNTERS)}"
+        with self._timed(name, "increment"), self._counters.incrementing(key):
+            await client.increment(key)
+
+    async def _read(self, client: Any, name: str) -> None:
+        with self._timed(name, "read"):
+            if self._recent and self._random.random() < 0.2:
+                await self._read_value(client, self._random.choice(self._recent))
+            else:
+                await self._read_counter(client, f"counter-{self._random.randrange(COUNTERS)}")
+
+    async def _read_counter(self, client: Any, key: str) -> None:
+        least = self._counters.least(key)
+        self._counters.read(key, int(await client.get(key) or 0), least)
+
+    async def _read_value(self, client: Any, number: int) -> None:
+        value = await client.get(f"value-{number}")
+        if value != text_of(number, VALUE_BYTES):
+            self.wrong.append(f"value-{number} was read as {value!r:.40} shortly after its write")
+
+    async def _fill(self, client: Any, name: str) -> None:
+        number = next(self._numbers)
+        with self._timed(name, "put"):
+            await client.put(f"value-{number}", text_of(number, VALUE_BYTES))
+            self._recent.append(number)
