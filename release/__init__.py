@@ -6,6 +6,7 @@
     packages        source archives and wheels
     image           the container image
     cluster         starts a cluster from an artifact and checks it, with `client_program`
+    suites          runs the tests, and remembers which have passed
     licences        the list of dependencies
     report          progress, checksums and the summary
     commands        runs other programs, and stops them after an interruption

@@ -10,14 +10,15 @@ from release.commands import ReleaseError
 VERSION_FILE = "clients/python/mufakat_cli/version.py"
 CHANGELOG = "CHANGELOG.md"
 CHART = "docker/kubernetes/Chart.yaml"
-#: These pages say "The version is 1.2.3."
-PAGES = ("README.md", "docs/guarantees.md")
+#: These pages say "The version is 1.2.3", or use it as the tag of an image.
+PAGES = ("README.md", "docs/guarantees.md", "docs/kubernetes.md", "docs/kustomize.md")
 
 #: The semantic versions that are also normalized versions of Python packages (PEP 440).
 _NUMBER = r"(?:0|[1-9][0-9]*)"
 _VERSION = rf"{_NUMBER}\.{_NUMBER}\.{_NUMBER}"
 _RELEASE = re.compile(r'^RELEASE = "(.*)"$', re.MULTILINE)
 _RELEASE_SECONDS = re.compile(r"^RELEASE_SECONDS = \d+$", re.MULTILINE)
+_IN_PAGE = re.compile(rf"(The version is |/mufakat:|image\.tag=|newTag: ){_VERSION}")
 _UNRELEASED = re.compile(r"^## Unreleased\n(?P<entries>(?:(?!## ).*\n)*)", re.MULTILINE)
 
 
@@ -61,11 +62,11 @@ def write_version(source: Path, version: str, seconds: int) -> None:
     _replace(source / CHANGELOG, _UNRELEASED, f"## Unreleased\n\n## {version} - {date}\n\\g<entries>")
     _replace(source / CHART, re.compile(rf"(?<=^version: ){_VERSION}", re.MULTILINE), version)
     for page in PAGES:
-        _replace(source / page, re.compile(rf"(?<=The version is ){_VERSION}"), version)
+        _replace(source / page, _IN_PAGE, rf"\g<1>{version}", count=0)
 
 
-def _replace(path: Path, old: re.Pattern[str], new: str) -> None:
-    path.write_text(old.sub(new, path.read_text("utf-8"), count=1), "utf-8")
+def _replace(path: Path, old: re.Pattern[str], new: str, count: int = 1) -> None:
+    path.write_text(old.sub(new, path.read_text("utf-8"), count=count), "utf-8")
 
 
 def _numbers(version: str) -> tuple[int, ...]:

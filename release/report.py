@@ -39,8 +39,8 @@ def write_checksums(folder: Path) -> None:
     (folder / CHECKSUMS).write_text("".join(lines), "utf-8")
 
 
-def summary(plan: Plan, commit: str, checked: Mapping[str, str]) -> str:
-    """Returns the final report. `checked` has a description for each file of the output folder."""
+def summary(plan: Plan, commit: str, checked: Mapping[str, str], passed: Mapping[str, str]) -> str:
+    """Returns the final report. `checked` describes each file of the output folder, and `passed` each suite."""
     rows = [(name, _size(plan.output / name), what) for name, what in checked.items()]
     if plan.is_rehearsal:
         result = (
@@ -49,8 +49,8 @@ def summary(plan: Plan, commit: str, checked: Mapping[str, str]) -> str:
         )
     else:
         result = (
-            f"Released {plan.version}: commit {commit[:9]} on {plan.branch}, tag {plan.tag}. `.ci/run` and "
-            "`make test-nightly` passed on it.\n"
+            f"Test suites:\n\n{table(list(passed.items()))}\n\n"
+            f"Released {plan.version}: commit {commit[:9]} on {plan.branch}, tag {plan.tag}.\n"
             "Nothing was uploaded. \"Releasing\" in .github/CONTRIBUTING.md has the next steps."
         )
     return f"\nTested artifacts in {plan.output}:\n\n{table(rows)}\n\n{result}"

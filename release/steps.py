@@ -7,12 +7,12 @@ from tempfile import TemporaryDirectory
 
 from release import image, packages
 from release.cluster import check_client, check_nodes, running_cluster
-from release.commands import run_visibly, uninterrupted
+from release.commands import uninterrupted
 from release.licences import dependency_list
 from release.report import CHECKSUMS, step, summary, write_checksums
 from release.repository import Plan, commit_release, deliver
+from release.suites import run_suites
 
-SUITES = ((".ci/run",), ("make", "test-nightly"))
 DEPENDENCIES = "DEPENDENCIES.txt"
 
 CLUSTER_CHECKS = "3 nodes: version, /openapi.json, web page, lock, queue, cache"
@@ -28,12 +28,10 @@ def release(plan: Plan) -> None:
         with step(f"Committing version {plan.version} in a temporary clone"):
             commit = commit_release(plan, source)
         checked = make_artifacts(plan, source, base, artifacts)
-        for suite in () if plan.is_rehearsal else SUITES:
-            print(f"Running `{' '.join(suite)}` on the release commit.", flush=True)
-            run_visibly(*suite, cwd=source, MUFAKAT_BASE_IMAGE=base)
+        passed = {} if plan.is_rehearsal else run_suites(plan, source, base)
         with uninterrupted():
             deliver(plan, source, artifacts)
-            print(summary(plan, commit, checked), flush=True)
+            print(summary(plan, commit, checked, passed), flush=True)
 
 
 def make_artifacts(plan: Plan, source: Path, base: str, artifacts: Path) -> dict[str, str]:

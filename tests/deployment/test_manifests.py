@@ -10,6 +10,7 @@ import yaml
 from docker.monitoring import kubernetes
 from docker.monitoring.grafana import files
 from docker.monitoring.server import FOLDER
+from mufakat_cli.version import RELEASE
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.services.base.api.advertising import redis_address_for
@@ -176,7 +177,7 @@ def test_custom_overlay_from_the_docs_reaches_the_pods():
 
     (pods,) = of_kind(manifests, "StatefulSet").values()
     assert (pods["metadata"]["namespace"], pods["spec"]["replicas"]) == ("apps", 5)
-    assert pods["spec"]["template"]["spec"]["containers"][0]["image"] == "registry.example.org/mufakat:0.1.0"
+    assert pods["spec"]["template"]["spec"]["containers"][0]["image"] == f"registry.example.org/mufakat:{RELEASE}"
     settings = settings_of(manifests, "mufakat", 0)
     assert (settings.bootstrap, settings.tls_key) == ("all", "/certs/mufakat-0.key")
 

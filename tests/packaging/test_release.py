@@ -2,22 +2,33 @@
 checks."""
 
 import re
+import signal
 import time
 from pathlib import Path
 
 import pytest
 from packaging.version import Version
 
-from release import image, licences, steps
+from mufakat_cli.version import RELEASE
+from release import image, licences, steps, suites
 from release.commands import ReleaseError, run
 from release.numbering import CHART, PAGES, VERSION_FILE
 from release.report import write_checksums
 from release.repository import plan_release
+from release.suites import GATE, NOT_SHIPPED, Suite, suites_of
+from tests import nightly
 from tests.packaging.test_versions import ROOT, commit, make_clone, version_of
 
 pytestmark = pytest.mark.long
 
 ENTRIES = "\n### Fixed\n\n- A bug.\n\n## `a6f0564`\n\n- An old entry.\n"
+
+
+def use_suites(monkeypatch: pytest.MonkeyPatch, script: str) -> None:
+    """Replaces the suites with two nightly parts and the gate. `script` runs for each, with its name in `$0`."""
+    ignored = {"one": NOT_SHIPPED, "two": NOT_SHIPPED, "gate": ()}
+    fakes = [Suite(name, ("sh", "-c", script, name), paths) for name, paths in ignored.items()]
+    monkeypatch.setattr(suites, "suites_of", lambda source: fakes)
 
 
 @pytest.fixture
@@ -30,7 +41,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         return {"package": "checked"}
 
     monkeypatch.setattr(steps, "make_artifacts", make_artifacts)
-    monkeypatch.setattr(steps, "SUITES", [("true",)])
+    use_suites(monkeypatch, "true")
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
     monkeypatch.setenv("MAMBA", "true")
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
@@ -40,7 +51,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def state_of(clone: Path) -> str:
     """Returns the branches, the tags, the uncommitted changes and the output folders."""
-    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored; git diff", cwd=clone)
+    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored -- :!build; git diff", cwd=clone)
 
 
 @pytest.mark.parametrize(
@@ -79,14 +90,69 @@ def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
     assert f"# Changelog\n\n## Unreleased\n\n## 90.10.0 - DATE\n{ENTRIES}" == changelog
     assert "v90.10.0" == run("git", "describe", "--dirty", cwd=clone)
     assert "90.10.0" == version_of(clone) == (clone / "dist/90.10.0/package").read_text()
-    assert all("The version is 90.10.0." in (clone / page).read_text() for page in PAGES)
+    for page in PAGES:
+        assert "90.10.0" in (text := (clone / page).read_text())
+        assert not re.search(rf"(?<![\d.]){re.escape(RELEASE)}", text)
     assert "\nversion: 90.10.0\n" in (clone / CHART).read_text()
     assert "package: OK" == run("sha256sum", "-c", "SHA256SUMS", cwd=clone / "dist/90.10.0")
     assert Version("90.10.0") < Version(commit(clone, int(time.time()) + 60)) < Version("90.10.1")
 
 
+def test_a_shallow_clone_without_tags_reports_the_new_version(clone, tmp_path_factory):
+    steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
+    copy = tmp_path_factory.mktemp("copy")
+
+    run("git", "clone", "--no-tags", "--depth", "1", clone.as_uri(), ".", cwd=copy)
+
+    assert ("", "91.0.0") == (run("git", "tag", cwd=copy), version_of(copy))
+
+
+@pytest.mark.parametrize(
+    ("change", "version", "repeated"),
+    [
+        ("", "91.0.0", "two"),
+        ("mkdir tests; touch tests/test_new.py; echo B >> README.md", "91.0.0", "two gate"),
+        ("touch clients/python/new.py", "91.0.0", "one two gate"),
+        ("", "92.0.0", "one two gate"),
+    ],
+)
+def test_a_release_resumes_with_the_suites_that_have_not_passed_on_this_code(
+    clone, monkeypatch, tmp_path_factory, capsys, change, version, repeated
+):
+    ran = tmp_path_factory.mktemp("suites") / "ran"
+    use_suites(monkeypatch, '[ "$0" != two ]')
+    with pytest.raises(ReleaseError, match=r"suites failed: two\."):
+        steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
+    run("sh", "-ec", f"{change or 'true'}; git add .; git commit --allow-empty -m B", cwd=clone)
+    use_suites(monkeypatch, f'echo "$0" >> {ran}')
+
+    steps.release(plan_release(clone, version, is_rehearsal=False))
+
+    assert repeated.split() == ran.read_text().split()
+    assert ["one", "two", "gate"] == re.findall(r"^  (\w+) +passed in", capsys.readouterr().out, re.MULTILINE)
+
+
+def test_an_interrupted_release_keeps_the_finished_suites(clone, monkeypatch):
+    use_suites(monkeypatch, '[ "$0" = one ] || { kill -INT $PPID; exec sleep 60; }')
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
+    finally:
+        signal.signal(signal.SIGINT, handler)
+    use_suites(monkeypatch, '[ "$0" != one ]')
+
+    steps.release(plan_release(clone, "91.0.0", is_rehearsal=False))
+
+    assert "91.0.0" == version_of(clone)
+
+
+def test_a_release_runs_every_nightly_part_and_the_gate():
+    assert [*nightly.PARTS, GATE] == [suite.name for suite in suites_of(ROOT)]
+
+
 def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch, capsys):
-    monkeypatch.setattr(steps, "SUITES", [("false",)])
+    use_suites(monkeypatch, "false")
     before = state_of(clone)
 
     for _ in range(2):
@@ -100,7 +166,7 @@ def test_a_rehearsal_runs_no_suite_and_leaves_only_its_folder(clone, monkeypatch
 @pytest.mark.parametrize("meanwhile", ["", "git commit --allow-empty -m B", "git tag v91.0.0", "echo B >> README.md"])
 def test_a_failed_release_leaves_the_repository_as_the_developer_left_it(clone, monkeypatch, meanwhile):
     """Either a suite fails, or the developer's work in the meantime conflicts with the release commit."""
-    monkeypatch.setattr(steps, "SUITES", [("true" if meanwhile else "false",)])
+    use_suites(monkeypatch, "true" if meanwhile else "false")
     plan = plan_release(clone, "91.0.0", is_rehearsal=False)
     run("sh", "-ec", meanwhile, cwd=clone)
     before = state_of(clone)
