@@ -10,6 +10,8 @@ from release.commands import ReleaseError
 VERSION_FILE = "clients/python/mufakat_cli/version.py"
 CHANGELOG = "CHANGELOG.md"
 CHART = "docker/kubernetes/Chart.yaml"
+#: Its table of formats has a row for each release. A new format adds the row "unreleased".
+UPGRADING = "docs/upgrading.md"
 #: These pages say "The version is 1.2.3", or use it as the tag of an image.
 PAGES = ("README.md", "docs/guarantees.md", "docs/kubernetes.md", "docs/kustomize.md")
 
@@ -61,6 +63,7 @@ def write_version(source: Path, version: str, seconds: int) -> None:
     _replace(source / VERSION_FILE, _RELEASE_SECONDS, f"RELEASE_SECONDS = {seconds}")
     _replace(source / CHANGELOG, _UNRELEASED, f"## Unreleased\n\n## {version} - {date}\n\\g<entries>")
     _replace(source / CHART, re.compile(rf"(?<=^version: ){_VERSION}", re.MULTILINE), version)
+    _replace(source / UPGRADING, re.compile(r"^\| unreleased \|", re.MULTILINE), f"| {version} |")
     for page in PAGES:
         _replace(source / page, _IN_PAGE, rf"\g<1>{version}", count=0)
 

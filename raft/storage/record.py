@@ -29,8 +29,8 @@
 Integers are little-endian and unsigned. Every file has a 16-byte header before its records:
 
     0       8     magic     "MUFAKWAL", "MUFAKSNP", "MUFAKBAK" or "MUFAKPAY"
-    8       4     version   format version: 3 if the file has a PAGE record, 2 if its SNAPSHOT record has `life` or
-                            `lease_ms`, otherwise 1
+    8       4     version   format version: 3 for a payload file or a file with a PAGE record, 2 if its SNAPSHOT
+                            record has `life` or `lease_ms`, otherwise 1
     12      4     seed      checksum seed. In a log it is random, so clients cannot send data that looks like a valid
                             record. In a snapshot it is the CRC-32 of the SNAPSHOT body, so the file is reproducible.
 

@@ -164,7 +164,7 @@ def up_command(
 
 
 @main.command("down")
-@click.option("--wipe", is_flag=True, help="Also delete the nodes' data.")
+@click.option("--wipe", is_flag=True, help="Also delete the nodes' data, and the cluster's settings and tokens.")
 def down_command(wipe: bool) -> None:
     """Stop the whole cluster. Its data is kept for the next `up`."""
     down(LauncherContext.from_environ(), wipe=wipe)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mufakat_server.services.tools.launcher.probe import ask_status
 from mufakat_server.services.tools.launcher.recovery import sending
 from mufakat_server.services.tools.launcher.recovery.restoring import verified
 from mufakat_server.services.tools.launcher.remote import Remote
@@ -30,6 +31,7 @@ def test_commands_find_the_cluster_and_change_its_members(tmp_path):
         servers.wait_ready(*FIRST)
         three, four = servers.listed(*FIRST), servers.listed(*FIRST, "n4")
         assert servers.run("n1", "status").count("running") == 3
+        assert "set MUFAKAT_TOKEN" in ask_status("127.0.0.1", servers.ports["n1"])
 
         assert "n4 was added" in servers.run("n1", "member", "set", four)
         assert "was added" not in servers.run("n1", "member", "set", four)

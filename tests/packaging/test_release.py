@@ -12,7 +12,7 @@ from packaging.version import Version
 from mufakat_cli.version import RELEASE
 from release import image, licences, steps, suites
 from release.commands import ReleaseError, run
-from release.numbering import CHART, PAGES, VERSION_FILE
+from release.numbering import CHART, PAGES, UPGRADING, VERSION_FILE
 from release.report import write_checksums
 from release.repository import plan_release
 from release.suites import GATE, NOT_SHIPPED, Suite, suites_of
@@ -45,6 +45,8 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
     monkeypatch.setenv("MAMBA", "true")
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
+    (tmp_path / "docs").mkdir()
+    (tmp_path / UPGRADING).write_text("| unreleased | 3 | 14 |\n")
     run("git", "tag", "v90.9.0", cwd=make_clone(tmp_path, ".gitignore", VERSION_FILE, CHART, *PAGES))
     return tmp_path
 
@@ -90,6 +92,7 @@ def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
     assert f"# Changelog\n\n## Unreleased\n\n## 90.10.0 - DATE\n{ENTRIES}" == changelog
     assert "v90.10.0" == run("git", "describe", "--dirty", cwd=clone)
     assert "90.10.0" == version_of(clone) == (clone / "dist/90.10.0/package").read_text()
+    assert "| 90.10.0 | 3 | 14 |\n" == (clone / UPGRADING).read_text()
     for page in PAGES:
         assert "90.10.0" in (text := (clone / page).read_text())
         assert not re.search(rf"(?<![\d.]){re.escape(RELEASE)}", text)

@@ -43,6 +43,8 @@ def ask_status(
         return "does not answer"
     if status == UNTRUSTED:
         return "has a certificate that is not trusted here: set MUFAKAT_TLS_CA to its CA file"
+    if status in (401, 403) and not access.token:
+        return "needs an admin token: set MUFAKAT_TOKEN"
     if status in (401, 403):
         return "rejects the admin token of this cluster"
     if status != 200 or "groups" not in answer:

@@ -160,7 +160,9 @@ def abandon_restore(home: Home) -> None:
 
 def _check_down(home: Home) -> None:
     if home.record() is not None:
-        raise Conflict("A cluster is up. Stop it first: `mufakat down`.")
+        raise Conflict(
+            "A cluster is up. Stop it first: `mufakat down`. If its nodes wait for a backup, add `--node HOST:PORT`."
+        )
 
 
 def _load_again(backup: Backup, pending: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
