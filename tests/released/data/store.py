@@ -226,6 +226,20 @@ class Filling:
         self.post("/queue/push", {"queue": "newest", "payload": 1}, keyed=True)
         self.post("/cache/incr", {"key": "newest"}, keyed=True)
 
+    def version_14(self) -> None:
+        """Uses the features that the log versions 10 to 14 added."""
+        self.post("/lock/acquire", {"key": "leader", "client_id": "a", "value": "host-a"})
+        self.post("/cache/put", {"key": "without a copy", "val": 1, "keep_copy": False})
+        self.post("/cache/incr", {"key": "window", "initial_ttl": 10 * HOUR})
+        self.post("/admin/limits", {"group": "queue", "limits": {"disk_bytes_max": 3 << 30}})
+        self.post("/queue/config", {"queue": "on disk", "max_bytes": 1 << 30, "visibility": 12 * HOUR})
+        # These payloads go to files. Their messages are acknowledged, dead, in flight, ready and delayed.
+        for number in range(5):
+            assert self.push("on disk", f"{number}" * 700, delay=2 * HOUR if number == 4 else 0)
+        for operation in ("ack", "reject"):
+            self.post(f"/queue/{operation}", {"msg_id": self.post("/queue/deq", {"queue": "on disk"})["msg_id"]})
+        self.post("/queue/deq", {"queue": "on disk"})
+
 
 def picture(get: Any) -> Answer:
     """Returns all state that the API exposes. `get(path, **query)` sends a request to a node."""
@@ -263,6 +277,8 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
             filling.locks()
             filling.version_7()
             filling.version_8(subscriber)
+            # `version_9` must come last, because it fills the archive of idempotency keys.
+            filling.version_14()
             filling.version_9()
             for group in GROUPS:
                 (folder / f"{group}.backup").write_bytes(ask("n1", "/admin/backup", group=group)[1])

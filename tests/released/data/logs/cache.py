@@ -66,7 +66,7 @@ class CacheWorkload(Workload):
         key, lease = self._key_and_lease()
         return request(
             "put", key=key, value=self._value(), node=self._node(), ttl_ms=self._ttl_ms(),
-            if_version=self._condition(key), tags=self._tags(), lease=lease,
+            if_version=self._condition(key), tags=self._tags(), lease=lease, keep_copy=not self.chance(4),
         )  # fmt: skip
 
     def _put_many(self) -> Request:
@@ -98,11 +98,12 @@ class CacheWorkload(Workload):
             request("delete", key=key, if_version=self._condition(key), lease=lease),
             request("invalidate", tag=f"t{self.random.randrange(3)}", exact=self.chance(2)),
             request("giveback", leases=[(key, token, token) for key, token in self._leases[-2:]]),
+            request("renew_leases", leases=self._leases[-2:], ttl_ms=self.one_of(300, 9_000)),
         )
 
     def _incr(self) -> Request:
-        by = self.one_of(-3, 1, 8)
-        return request("incr", key=self._keys(1)[0], by=by, node=self._node(), ttl_ms=self._ttl_ms())
+        by, ttls = self.one_of(-3, 1, 8), {"ttl_ms": self._ttl_ms(), "initial_ttl_ms": self._ttl_ms()}
+        return request("incr", key=self._keys(1)[0], by=by, node=self._node(), **ttls)
 
     def script(self) -> Iterator[Step]:
         if self.machine.version >= REDIS_SINCE:

@@ -60,6 +60,7 @@ class LockWorkload(Workload):
 
     def _acquire(self) -> Request:
         fields = {"key": self._key(), "exclusive": self.chance(2), **self._common_fields()}
+        fields["value"] = self.one_of("", "", "address")
         if self.chance(6):
             fields["key"], fields["owner"], _ = self.random.choice(self._waits)
         # Periods and slots mostly use dedicated keys. Otherwise nearly all such requests would conflict.
@@ -90,11 +91,13 @@ class LockWorkload(Workload):
         return request("force_release", key=key, owner=self.one_of(None, owner))
 
     def _withdraw(self) -> Request:
+        keep_ms = self.one_of(0, 700)
         if self.chance(6):
             sender = self._sender()
-            return request("drop_waiters", node=sender["node"], boot_kept=self.one_of("", sender["boot"]))
+            boot = self.one_of("", sender["boot"])
+            return request("drop_waiters", node=sender["node"], boot_kept=boot, keep_ms=keep_ms)
         if self.chance(2):
-            return request("cancel_waits", waits=self._waits[-self.one_of(1, 2, 3) :])
+            return request("cancel_waits", waits=self._waits[-self.one_of(1, 2, 3) :], keep_ms=keep_ms)
         key, owner, waiter = self.random.choice(self._waits)
         return request("cancel_wait", key=key, owner=owner, waiter=waiter)
 

@@ -83,6 +83,8 @@ class QueueWorkload(Workload):
         return self._wall_ms + self.one_of(-500, 3_000) if self.chance(8) else 0
 
     def _delay(self) -> Request:
+        if self.chance(8):
+            return request("report_disk", node=self.one_of("", "n1"), is_short=self.chance(2))
         if self.chance(2):
             return request("reach_date", wall_ms=self._wall_ms)
         return request(
@@ -163,7 +165,8 @@ class QueueWorkload(Workload):
         if current is not None and not self.chance(3):
             due = self.one_of((), (now_ms,), (now_ms - 50, now_ms))
             firing = (name, current.revision - self.chance(6), due, self.one_of(0, now_ms - 70), now_ms, now_ms + 500)
-            return request("fire", firings=[firing], again_ms=now_ms + 1_000)
+            headers = self.one_of((), [b'{"h":"1"}'] * len(due))
+            return request("fire", firings=[firing], again_ms=now_ms + 1_000, headers=headers)
         cron, zone, every_ms = self.one_of(("* * * * *", "Europe/Berlin", 0), ("", "", 500))
         return request(
             "schedule", name=name, **dict(zip(MESSAGE_FIELDS, self._message(), strict=True)), cron=cron, zone=zone,

@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from tests.released.data.logs import versions_10_to_14
 from tests.released.data.logs.cache import CacheWorkload
 from tests.released.data.logs.key_archive import archived_keys
 from tests.released.data.logs.lock import LockWorkload
@@ -104,6 +105,9 @@ class Recorder:
 
     def add_script_of_version_9(self) -> None:
         self._add_steps(chain(self._workload.script_of_version_9(), archived_keys(self._workload)))
+
+    def add_script_of_version_14(self) -> None:
+        self._add_steps(versions_10_to_14.script(self._group, self._workload))
 
     def _add_steps(self, steps: Iterable[Step]) -> None:
         """Appends a script that chooses its own snapshots and idempotency keys. Every entry gets a digest."""
@@ -199,6 +203,11 @@ def record(group: str, seed: int = 0) -> Recording:
         ninth.raise_version(9)
         ninth.add_script_of_version_9()
         logs.append(ninth.log)
+    if known >= 14:
+        fourteenth = Recorder(group, "version 14", seed=seed)
+        fourteenth.raise_version(14)
+        fourteenth.add_script_of_version_14()
+        logs.append(fourteenth.log)
     return Recording(known, {op: list(kind.__struct_fields__) for op, kind in rising.commands.items()}, logs)
 
 
