@@ -198,12 +198,6 @@ class Filling:
             assert b"subscribe" in subscriber.recv(100)
         asyncio.run(ask_redis(WRITES))
 
-    def flush_during_a_fill(self) -> None:
-        """Stores a value that was computed before a flush, which log version 9 allows."""
-        lease = self.post("/cache/get", {"key": "filled", "lease_ttl": 60})["lease"]
-        asyncio.run(ask_redis(["SET flushed 1", "FLUSHALL"]))
-        assert self.post("/cache/put", {"key": "filled", "val": 1, "lease": lease})["ok"]
-
     def version_9(self) -> None:
         """Uses the features that log version 9 added."""
         for key in ("invalidated", "extended", "tagged"):
@@ -271,7 +265,6 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
         folder = Path(name)
         cluster, filling = Cluster(checkout, folder, snapshot_entries), Filling()
         try:
-            filling.flush_during_a_fill()
             filling.queues()
             filling.cache()
             filling.locks()

@@ -85,6 +85,8 @@ class CacheWorkload(Workload):
 
     def _fill(self) -> Request:
         key, node = self._key_and_lease()[0], self._node()
+        if self.machine.version >= 12 and self.chance(8):
+            return request("renew_leases", leases=self._leases[-2:], ttl_ms=self.one_of(300, 9_000))
         if self.chance(6):
             return request("mfill", keys=self._keys(3), node=node)
         if self.chance(4):
@@ -98,7 +100,6 @@ class CacheWorkload(Workload):
             request("delete", key=key, if_version=self._condition(key), lease=lease),
             request("invalidate", tag=f"t{self.random.randrange(3)}", exact=self.chance(2)),
             request("giveback", leases=[(key, token, token) for key, token in self._leases[-2:]]),
-            request("renew_leases", leases=self._leases[-2:], ttl_ms=self.one_of(300, 9_000)),
         )
 
     def _incr(self) -> Request:

@@ -83,7 +83,7 @@ class QueueWorkload(Workload):
         return self._wall_ms + self.one_of(-500, 3_000) if self.chance(8) else 0
 
     def _delay(self) -> Request:
-        if self.chance(8):
+        if self.machine.version >= 14 and self.chance(8):
             return request("report_disk", node=self.one_of("", "n1"), is_short=self.chance(2))
         if self.chance(2):
             return request("reach_date", wall_ms=self._wall_ms)

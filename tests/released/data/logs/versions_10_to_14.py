@@ -72,9 +72,10 @@ def _disk_limits() -> Iterator[Step]:
         yield request("set_limits", limits=[(limit, 12_000)])
         yield from [_send(limit, 2_000)] * 8
         yield from [_send(limit, 500)] * 16
-        yield from [_send("in the reserve")] * 2
+        yield from [_send(f"reserve of {limit}")] * 2
         yield from (SNAPSHOT, request("delete", queue=limit), request("set_limits", limits=[(limit, None)]))
     yield request("config", queue="set", max_bytes=1 << 30)
+    yield request("delete", queue="large", force=True, after_id=1)
 
 
 def _send(queue: str, size: int = 1) -> Request:

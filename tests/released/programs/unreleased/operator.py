@@ -23,7 +23,8 @@ async def partitions(shell: Shell) -> None:
         await ask("POST /admin/partition", node="node1", seconds=600, at_next_write=False)
         async with ask.session.get("/status") as response:
             partition = (await response.json())["partition"]
-        ask.told("GET /status", {"answer": {"partition": {**partition, "seconds_left": partition["seconds_left"] > 0}}})
+        partition["seconds_left"] = partition["seconds_left"] > 0
+        ask.told("GET /status", {"answer": {"partition": partition}})
         for _ in range(2):
             await ask("POST /admin/heal", node="node1")
         await ask("POST /admin/heal", node="node2")
