@@ -30,7 +30,7 @@ def draw(samples: Sequence[Sample], faults: Sequence[Fault], path: Path) -> None
             values = [each.nodes[number].get(resource, math.nan) for each in samples]
             axes.plot(minutes, values, label=label, color=COLORS[number], lw=1.8 if number == SURVIVOR else 0.8)
         axes.set(ylabel=resource, ylim=(0, None))
-    usages[0].legend(loc="lower right", ncols=3, frameon=False)
+    usages[0].legend(loc="lower right", bbox_to_anchor=(1, 0.95), ncols=3, frameon=False)
     for name, color in zip(sorted({name for each in samples for name in each.latency}), COLORS, strict=False):
         typical, longest = zip(*(each.latency.get(name, (math.nan, math.nan)) for each in samples), strict=True)
         latency.plot(minutes, typical, label=name, color=color, linewidth=0.8)

@@ -80,7 +80,7 @@ class Workload:
         """Returns after `stop_consuming`."""
         async with asyncio.TaskGroup() as tasks:
             for name in self._addresses:
-                # A receive gets 50 messages, or 10 through SQS. Each queue drains at five times its rate of sends.
+                # A receive gets 50 messages, or 10 through SQS. That allows five times the rate of the sends.
                 for _ in range(5 if name == "sqs" else 1):
                     tasks.create_task(self._repeat(name, self._receive, 0.1, lambda: self._is_consuming))
 
