@@ -102,12 +102,15 @@ class Messages:
 
 
 class Counters:
-    """A read includes each increment that was acknowledged before it, and no increment counts twice."""
+    """A read includes each increment that was acknowledged before it, and no increment counts twice.
+
+    Each failed increment can hide one that counts twice, so a client that often fails should have its own counters.
+    """
 
     def __init__(self, wrong: list[str]) -> None:
         self._wrong = wrong
         self._begun: Counter[str] = Counter()
-        #: The highest value that a client has seen, or the number of acknowledged increments if that is higher.
+        #: The value that the reads and the acknowledged increments so far have proved.
         self._least: Counter[str] = Counter()
         self._acknowledged: Counter[str] = Counter()
 
@@ -115,9 +118,10 @@ class Counters:
     def incrementing(self, key: str) -> Iterator[None]:
         """The outcome of the increment is unknown if the block raises."""
         self._begun[key] += 1
+        before = self._least[key]
         yield
         self._acknowledged[key] += 1
-        self._least[key] = max(self._least[key], self._acknowledged[key])
+        self._least[key] = max(self._least[key], self._acknowledged[key], before + 1)
 
     def least(self, key: str) -> int:
         """Returns the lowest value that a read may return if it begins now."""

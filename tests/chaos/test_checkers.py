@@ -57,6 +57,19 @@ def test_a_counter_includes_the_acknowledged_increments_and_never_falls(reads, i
     assert bool(wrong) is is_wrong
 
 
+def test_an_increment_with_an_unknown_outcome_does_not_hide_a_later_stale_read():
+    counters = Counters(wrong := [])
+    with suppress(TimeoutError), counters.incrementing("key"):
+        raise TimeoutError
+    counters.read("key", 1, counters.least("key"))
+    with counters.incrementing("key"):
+        pass
+
+    counters.read("key", 1, counters.least("key"))
+
+    assert wrong == ["key was read as 1, which is not between 2 and 2"]
+
+
 @pytest.mark.parametrize(("error", "is_wrong"), [(TimeoutError, False), (KeyError, True)])
 def test_a_call_may_raise_only_the_expected_errors(error, is_wrong):
     calls = Calls(wrong := [], TimeoutError)

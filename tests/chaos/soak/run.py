@@ -20,7 +20,7 @@ from tests.chaos.soak.workload import CLIENTS, Workload
 SAMPLE_SECONDS = 5
 #: A shorter run has shorter intervals, so that it still meets each fault.
 FAULT_SECONDS, FAULT_SECONDS_MIN = 60, 15
-#: Every operation must succeed at least once in this time, except while the consumers pause.
+#: Every operation must succeed at least once in this time.
 STALL_SECONDS_MAX = 30
 #: The user's key is repeated after nine minutes, or after three quarters of a shorter run.
 KEY_SECONDS = 540
@@ -42,7 +42,7 @@ class Soak:
         self.schedule = Schedule(nodes, faults, random.Random(seed), self._clock)
         self.samples: list[Sample] = []
         #: The count of each operation's successes, and the time at which it last rose.
-        self._progress: dict[str, tuple[int, float]] = {}
+        self._progress = dict.fromkeys(self.workload.operations, (0, 0.0))
 
     def _clock(self) -> float:
         return time.monotonic() - self._began_s
@@ -90,11 +90,10 @@ class Soak:
             raise RuntimeError(f"a violation after {self._clock():.0f} s")
 
     def _check_progress(self, done: Counter[str]) -> None:
-        for what, count in done.items():
-            before, since_s = self._progress.get(what, (0, 0.0))
-            if count > before:
-                self._progress[what] = (count, self._clock())
-            elif self._clock() - since_s > STALL_SECONDS_MAX and not what.endswith("receive"):
+        for what, (before, since_s) in self._progress.items():
+            if done[what] > before:
+                self._progress[what] = (done[what], self._clock())
+            elif self._clock() - since_s > STALL_SECONDS_MAX:
                 self.workload.wrong.append(f"no {what} has succeeded for {STALL_SECONDS_MAX} s")
 
     def _status(self) -> str:

@@ -21,7 +21,9 @@ CLIENTS = {"library": clients.Library, "http": clients.Http, "redis": clients.Re
 SHARED_LOCKS = 3
 #: One lock is held for up to this long, so that it is held during each fault.
 LONG_HOLD_SECONDS = 8.0
-COUNTERS = 5
+#: Increments through Redis often fail, which would weaken the check of the others. All clients read all counters.
+RETRIED_COUNTERS, REDIS_COUNTERS = ("counter-1", "counter-2", "counter-3"), ("redis-counter-1", "redis-counter-2")
+COUNTERS = RETRIED_COUNTERS + REDIS_COUNTERS
 BATCH = 10
 #: A queue keeps the large payloads on disk. The stream gets only small ones, because it is a part of the cache.
 SMALL_BYTES, LARGE_BYTES = 100, 1_500
@@ -59,6 +61,17 @@ class Workload:
     def backlog(self) -> int:
         return sum(max(0, each.sent - each.consumed) for each in self.messages.values())
 
+    @property
+    def operations(self) -> list[str]:
+        """The names in `calls.done` whose counts must keep rising. The consumers pause, so `receive` is left out."""
+        methods = {"hold": "lock", "send": "send", "increment": "increment", "read": "get", "put": "put"}
+        return [
+            f"{name} {what}"
+            for name in self._addresses
+            for what, method in methods.items()
+            if hasattr(CLIENTS[name], method)
+        ]
+
     async def run(self) -> None:
         """Returns after `stop`. The consumers run separately, because they outlast the other programs."""
         #: The method that a step needs, the step, and the mean time between its starts.
@@ -91,13 +104,14 @@ class Workload:
         self._is_consuming = False
 
     async def read_counters(self, client: Any) -> None:
-        for number in range(COUNTERS):
-            await self._read_counter(client, f"counter-{number}")
+        for key in COUNTERS:
+            await self._read_counter(client, key)
 
     async def _repeat(self, name: str, step: Step, pause_s: float, goes_on: Callable[[], bool]) -> None:
         client = CLIENTS[name](self._addresses[name])
         try:
-            while goes_on():
+            # redis-py uses `asyncio.wait_for`, which can lose a cancellation before Python 3.12.
+            while goes_on() and not asyncio.current_task().cancelling():
                 next_s = time.monotonic() + 2 * pause_s * self._random.random()
                 await step(client, name)
                 await asyncio.sleep(next_s - time.monotonic())
@@ -155,7 +169,7 @@ class Workload:
             self.wrong.append(f"message {number} of {name} is damaged")
 
     async def _increment(self, client: Any, name: str) -> None:
-        key = f"counter-{self._random.randrange(COUNTERS)}"
+        key = self._random.choice(REDIS_COUNTERS if name == "redis" else RETRIED_COUNTERS)
         with self._timed(name, "increment"), self._counters.incrementing(key):
             await client.increment(key)
 
@@ -164,7 +178,7 @@ class Workload:
             if self._recent and self._random.random() < 0.2:
                 await self._read_value(client, self._random.choice(self._recent))
             else:
-                await self._read_counter(client, f"counter-{self._random.randrange(COUNTERS)}")
+                await self._read_counter(client, self._random.choice(COUNTERS))
 
     async def _read_counter(self, client: Any, key: str) -> None:
         least = self._counters.least(key)
