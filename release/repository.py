@@ -16,6 +16,11 @@ from release.commands import ReleaseError, run, try_run
 
 #: The settings for the author and the signatures. A clone does not inherit them from its origin.
 COPIED_SETTINGS = ("user.name", "user.email", "user.signingkey", "gpg.format", "commit.gpgsign", "tag.gpgsign")
+#: Nightly tests are skipped without these programs, and their part would still count as passed.
+TOOLS = (
+    "chromium", "go", "haproxy", "java", "kubectl", "nginx", "node", "php", "promtool", "pwsh", "redis-server",
+    "ruby",
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +68,8 @@ def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
     # The nightly tests need this program only after an hour.
     if not is_rehearsal and not shutil.which(os.environ.get("MAMBA", "micromamba")):
         raise ReleaseError("The comparison with Redis needs micromamba. Install it, or set MAMBA=conda.")
+    if not is_rehearsal and (missing := [name for name in TOOLS if not shutil.which(name)]):
+        raise ReleaseError(f"The nightly tests need these programs: {', '.join(missing)}. Install them first.")
     return plan
 
 

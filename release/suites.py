@@ -66,7 +66,9 @@ def _key(plan: Plan, suite: Suite, base: str) -> str:
     """Identifies what a suite tests. It uses the parent's files, because each attempt makes a new release commit."""
     entries = run("git", "ls-tree", plan.parent, cwd=plan.root).splitlines()
     tested = [entry for entry in entries if entry.partition("\t")[2] not in suite.ignored]
-    digest = hashlib.sha256("\n".join([base, *tested]).encode()).hexdigest()
+    # A changed definition of the parts could move a failing test into a part that has passed.
+    parts = run("git", "ls-tree", plan.parent, "tests/nightly.py", cwd=plan.root)
+    digest = hashlib.sha256("\n".join([base, parts, *tested]).encode()).hexdigest()
     return f"{plan.version} {suite.name} {digest[:16]}"
 
 

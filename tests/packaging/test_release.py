@@ -10,7 +10,7 @@ import pytest
 from packaging.version import Version
 
 from mufakat_cli.version import RELEASE
-from release import image, licences, steps, suites
+from release import image, licences, repository, steps, suites
 from release.commands import ReleaseError, run
 from release.numbering import CHART, PAGES, UPGRADING, VERSION_FILE
 from release.report import write_checksums
@@ -44,6 +44,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     use_suites(monkeypatch, "true")
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
     monkeypatch.setenv("MAMBA", "true")
+    monkeypatch.setattr(repository, "TOOLS", ("git",))
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
     (tmp_path / "docs").mkdir()
     (tmp_path / UPGRADING).write_text("| unreleased | 3 | 14 |\n")
@@ -85,6 +86,13 @@ def test_only_a_real_release_needs_micromamba(clone, monkeypatch):
         plan_release(clone, "91.0.0", is_rehearsal=False)
 
 
+def test_a_release_needs_the_programs_without_which_tests_are_skipped(clone, monkeypatch):
+    monkeypatch.setattr(repository, "TOOLS", ("git", "missing-browser"))
+
+    with pytest.raises(ReleaseError, match="need these programs: missing-browser"):
+        plan_release(clone, "91.0.0", is_rehearsal=False)
+
+
 def test_a_release_adds_a_tagged_commit_with_its_version_and_heading(clone):
     steps.release(plan_release(clone, "90.10.0", is_rehearsal=False))
 
@@ -116,6 +124,7 @@ def test_a_shallow_clone_without_tags_reports_the_new_version(clone, tmp_path_fa
         ("", "91.0.0", "two"),
         ("mkdir tests; touch tests/test_new.py; echo B >> README.md", "91.0.0", "two gate"),
         ("touch clients/python/new.py", "91.0.0", "one two gate"),
+        ("mkdir tests; touch tests/nightly.py", "91.0.0", "one two gate"),
         ("", "92.0.0", "one two gate"),
     ],
 )
