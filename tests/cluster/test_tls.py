@@ -57,6 +57,7 @@ def test_operator_commands_connect_over_tls(site, tmp_path):
 
     assert (0, 0) == (told.returncode, kept.returncode), told.stderr + kept.stderr
     assert "node3" in told.stdout
+    assert "needs https://" in run("doctor").stderr
 
 
 def test_export_and_import_connect_over_tls(site, tmp_path):

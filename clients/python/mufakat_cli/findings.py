@@ -121,6 +121,7 @@ def findings_of(
             _not_ready(members, responses, cut, stopped),
             _damaged_payloads(responses),
             _overloads(responses),
+            _token_files(responses),
             _redis_ports(responses),
             _disks(responses),
             _limits(limits, queues),
@@ -287,6 +288,13 @@ def _overloads(responses: Reports) -> Iterator[Finding]:
         overload = overloads[slowest]
         also = f" Also affected: {', '.join(sorted(others))}." if others else ""
         yield Finding(f"{slowest}: {overload['problem']}. {overload['evidence']}{also}", overload["advice"])
+
+
+def _token_files(responses: Reports) -> Iterator[Finding]:
+    for node, response in responses.items():
+        if problem := response.token_file_problem:
+            what = f"{node} keeps its previous tokens, also revoked ones: {problem}."
+            yield Finding(what, "Correct the token file. The node then applies it without a restart.")
 
 
 def _redis_ports(responses: Reports) -> Iterator[Finding]:

@@ -187,7 +187,10 @@ class Site:
                 except Unreachable as error:
                     trouble = trouble or NoCluster(f"No node can be reached ({error}).")
                 except NoWebSocket as error:
-                    why = "the node runs an older release without WebSocket support, or a proxy blocks WebSockets"
+                    why = (
+                        "the port needs https://, a proxy blocks WebSockets, or the node runs an older release "
+                        "without WebSocket support"
+                    )
                     trouble = trouble or NoCluster(f"No node can be queried ({error}: {why}).")
         finally:
             # Collect the other tasks, also on cancellation. Otherwise asyncio would print their exceptions.

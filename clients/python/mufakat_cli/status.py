@@ -60,9 +60,11 @@ def _print(responses: NodeResponses) -> None:
     reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
     for reason in dict.fromkeys(reasons):
         click.echo(visible(advice(reason)))
-    for report in reports.values():
+    for node, report in reports.items():
         if report.redis_problem:
             click.echo(visible(advice(f"Warning: {report.redis_problem}.")))
+        if report.token_file_problem:
+            click.echo(visible(f"Warning: {node} keeps its previous tokens: {report.token_file_problem}."))
     if versions := differing({node: report.version for node, report in reports.items()}):
         click.echo(visible(versions))
 

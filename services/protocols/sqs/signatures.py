@@ -61,7 +61,8 @@ def signer(request: Signed, tokens: Iterable[Token], now_s: float) -> Token:
     _check_moment(moment, scope[0], now_s)
     candidates = [token for token in tokens if token.is_named_by(key_id)]
     if not candidates:
-        raise SqsError("InvalidClientTokenId", "Unknown access key; use a role: reader, client or admin.")
+        advice = "use your token's name, or its role: reader, client or admin"
+        raise SqsError("InvalidClientTokenId", f"Unknown access key; {advice}.")
     to_sign = "\n".join((ALGORITHM, moment, "/".join(scope), _digest_of(request, signed)))
     for token in candidates:
         if compare_digest(_signature(token.secret, scope, to_sign), parts["Signature"].encode()):

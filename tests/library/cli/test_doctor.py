@@ -54,6 +54,12 @@ def findings(
     return "\n".join(each.what for each in found)
 
 
+def test_unusable_token_file_is_reported():
+    found = findings(b=status(token_file_problem="/tokens is empty"))
+
+    assert found == "b keeps its previous tokens, also revoked ones: /tokens is empty."
+
+
 def test_full_disk_limit_is_reported_once_with_the_largest_queue():
     row = {"dead": 0, "ready": 1, "in_flight": 0, "delayed": 0, "settings": {"max_bytes": 1_000}}
     queues = [{**row, "queue": "mail", "bytes": 50}, {**row, "queue": "reports", "bytes": 850}]

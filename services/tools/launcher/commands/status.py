@@ -199,9 +199,13 @@ def next_steps(backend: Backend) -> str:
     node = backend.topology.members("lock")[0]
     credentials = access(backend.cluster.settings)
     url = f"{'https' if credentials.is_encrypted else 'http'}://{backend.host}:{node.client_port}"
-    trusting = f"--cacert {shlex.quote(credentials.ca)} " if credentials.ca else ""
-    return f"""Try next:
+    options = f"--cacert {shlex.quote(credentials.ca)} " if credentials.ca else ""
+    heading = "Try next"
+    if _has_authentication(backend):
+        options += '-H "Authorization: Bearer $MUFAKAT_TOKEN" '
+        heading += ", with one of your tokens in MUFAKAT_TOKEN"
+    return f"""{heading}:
   open {url}/ in a browser
-  curl -s {trusting}{url}/lock/acquire -H 'Content-Type: application/json' -d '{_EXAMPLE}'
+  curl -s {options}{url}/lock/acquire -H 'Content-Type: application/json' -d '{_EXAMPLE}'
   {command_line("status")}
   {command_line("kill-leader --group lock")}"""
