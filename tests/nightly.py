@@ -45,6 +45,8 @@ def with_dependencies(name: str, *, resolution: str) -> list[Command]:
 
 #: The parts that run the `nightly` tests of some folders in tests/. The part `services` runs those of all others.
 FOLDERS = {
+    "protocols": ("services/protocols",),
+    "faults": ("chaos", "raft", "simulation"),
     "clusters": ("cluster", "deployment", "packaging"),
     "monitoring": ("monitoring",),
     "library": ("library", "powershell"),

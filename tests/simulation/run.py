@@ -15,11 +15,12 @@ import errno
 import gc
 import traceback
 import zlib
-from collections.abc import Callable, Coroutine, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from mufakat_server.raft.storage import DiskFull, StorageError
 from mufakat_server.services.lock.local.waiting import LockWaits
@@ -427,6 +428,16 @@ def may_end(node: Node, failure: BaseException) -> bool:
     return isinstance(failure, StorageError) or getattr(failure, "errno", None) in END_ERRNOS
 
 
+@contextmanager
+def fixed_version() -> Iterator[None]:
+    """Responses contain the version, and their sizes affect the timing. A seed must not depend on the commit."""
+    version = "0.0.0.post20260101000000+g000000000"
+    with ExitStack() as stack:
+        for module in ("operations.status", "protocols.http.stream.route", "protocols.redis.commands.server.info"):
+            stack.enter_context(patch(f"mufakat_server.services.{module}.VERSION", version))
+        yield
+
+
 def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outcome:
     """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
     # Garbage collection costs time and would run finalizers at unpredictable moments.
@@ -437,7 +448,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     try:
         with (
             captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
-            replicas_checked(run), large_commits_counted(world), frames_lost(run),
+            replicas_checked(run), large_commits_counted(world), frames_lost(run), fixed_version(),
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
         ):  # fmt: skip

@@ -7,6 +7,7 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 
+from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.simulation.faults import Faults
 from tests.simulation.forked import forked
@@ -271,6 +272,13 @@ def test_an_impossible_transfer_names_the_cause(world):
 def run_with_requested_partitions(seed, group):
     """Runs a seed of the simulation in which the nodes isolate themselves, instead of the network."""
     cut_by_network, heal_world, started = Faults._cut_node, World.heal, []
+    start_node, nemeses = Node.start, {}
+
+    def start(node):
+        """A requested partition ends with its process."""
+        if (nemesis := nemeses.pop(node.name, None)) and nemesis.silent == node.name:
+            nemesis.silent = ""
+        start_node(node)
 
     def heal(process, partition):
         process.call_soon(partition.heal)
@@ -283,6 +291,7 @@ def run_with_requested_partitions(seed, group):
         process = node.process
         process.call_soon(partition.start, 3600)
         started.append((process, partition))
+        nemeses[node.name] = faults
         return lambda: heal(process, partition)
 
     def heal_all(world):
@@ -290,7 +299,11 @@ def run_with_requested_partitions(seed, group):
             heal(*each)
         heal_world(world)
 
-    with patch.object(Faults, "_cut_node", cut), patch.object(World, "heal", heal_all):
+    with (
+        patch.object(Faults, "_cut_node", cut),
+        patch.object(World, "heal", heal_all),
+        patch.object(Node, "start", start),
+    ):
         return kind_of(run_seed(seed, group=group)), len(started)
 
 

@@ -64,8 +64,10 @@ def slices_of(context, commands):
         for words in map(as_bytes, commands):
             staged.begin()
             times[:] = [time.thread_time()]
-            COMMANDS[words[0]].on_staged(staged, words)
+            reply = COMMANDS[words[0]].on_staged(staged, words)
             slices += [end - start for start, end in pairwise([*times, time.thread_time()])]
+            # A node frees the reply in a later turn, after it has been sent.
+            del reply
     finally:
         gc.enable()
     return slices
