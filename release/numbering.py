@@ -10,7 +10,7 @@ from release.commands import ReleaseError
 VERSION_FILE = "clients/python/mufakat_cli/version.py"
 CHANGELOG = "CHANGELOG.md"
 CHART = "docker/kubernetes/Chart.yaml"
-#: Its table of formats has a row for each release. A new format adds the row "unreleased".
+#: This page has the table of formats. A release gives its number to the row "unreleased".
 UPGRADING = "docs/upgrading.md"
 #: These pages say "The version is 1.2.3", or use it as the tag of an image.
 PAGES = ("README.md", "docs/guarantees.md", "docs/kubernetes.md", "docs/kustomize.md")

@@ -104,7 +104,7 @@ class Messages:
 class Counters:
     """A read includes each increment that was acknowledged before it, and no increment counts twice.
 
-    Each failed increment can hide one that counts twice, so a client that often fails should have its own counters.
+    A failed increment may or may not count, so it can hide a double increment of the same counter.
     """
 
     def __init__(self, wrong: list[str]) -> None:

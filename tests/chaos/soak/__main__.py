@@ -82,6 +82,7 @@ def main() -> int:
         try:
             verdicts = uvloop.run(soak.run())
         except Exception:
+            # A violation or a failed recovery ends the run. The report must still list the findings so far.
             traceback.print_exc()
             verdicts = [Verdict(False, "the run ended early; see the error above")]
         finally:

@@ -10,12 +10,12 @@ from typing import NamedTuple
 from bench.costs.memory import resident_bytes
 from bench.nodes import Nodes
 
-#: The load repeats with this period. Idempotency keys are kept equally long, and so fill their tables in one period.
+#: The load repeats with this period. The nodes keep idempotency keys for the same time.
 PERIOD_SECONDS = 600
-#: The usage may rise for two periods. The third is the reference for the last.
+#: The usage may rise for two periods. `levels_off` compares the last period with the third.
 WARM_UP_SECONDS = 2 * PERIOD_SECONDS
 FULL_SECONDS = 6 * PERIOD_SECONDS
-#: The allowed growth over the reference, as a share of it.
+#: The allowed growth, as a share of the usage in the third period.
 GROWTH_SHARE_MAX = 0.1
 
 #: The usage of each resource, with the unit in its name. It is empty while the node is down.

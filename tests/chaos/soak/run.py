@@ -55,7 +55,7 @@ class Soak:
             tasks.create_task(self.workload.consume())
             async with asyncio.TaskGroup() as load:
                 load.create_task(self.workload.run())
-                # The survivor's last restart leaves it half of the warm-up to reach its usual memory.
+                # The survivor restarts only in the first half of the warm-up, so its memory can settle afterwards.
                 load.create_task(self.schedule.run(self._seconds, interval_s, resources.WARM_UP_SECONDS / 2))
                 key = load.create_task(self._repeat_key(client.queue("keyed")))
                 await self._watch()

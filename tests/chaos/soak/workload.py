@@ -21,7 +21,8 @@ CLIENTS = {"library": clients.Library, "http": clients.Http, "redis": clients.Re
 SHARED_LOCKS = 3
 #: One lock is held for up to this long, so that it is held during each fault.
 LONG_HOLD_SECONDS = 8.0
-#: Increments through Redis often fail, which would weaken the check of the others. All clients read all counters.
+#: Redis increments its own counters, because each of its failed calls could hide a double increment by another
+#: client. Every client reads every counter.
 RETRIED_COUNTERS, REDIS_COUNTERS = ("counter-1", "counter-2", "counter-3"), ("redis-counter-1", "redis-counter-2")
 COUNTERS = RETRIED_COUNTERS + REDIS_COUNTERS
 BATCH = 10
@@ -73,7 +74,7 @@ class Workload:
         ]
 
     async def run(self) -> None:
-        """Returns after `stop`. The consumers run separately, because they outlast the other programs."""
+        """Returns after `stop`. The consumers run separately, because they must drain the queues afterwards."""
         #: The method that a step needs, the step, and the mean time between its starts.
         steps: list[tuple[str, Step, float]] = [
             *[("lock", self._lock, 0.1)] * 2,
