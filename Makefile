@@ -41,6 +41,8 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup
 # Every warning is an error. Sphinx does not repeat the warnings of cached pages, so the cache is not used.
 SITE := $(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees
 
+RELEASE = $(BIN)/python -m release --tests "$(or $(TESTS),run)" --parts "$(PART)" "$(VERSION)"
+
 # Nodes report Redis 7.4. Debian 12 and Ubuntu 24.04 have 7.0, so the comparison uses the build of conda-forge.
 REDIS_7_4 := $(CURDIR)/build/redis-7.4
 
@@ -294,9 +296,9 @@ base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docke
 	@docker/base-image.sh
 
 # The first call rejects a wrong request before an engine is started.
-release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS=skip only rehearses it
-	@$(BIN)/python -m release --tests "$(or $(TESTS),run)" --check "$(VERSION)"
-	@docker/with-engine.sh $(BIN)/python -m release --tests "$(or $(TESTS),run)" "$(VERSION)"
+release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS=skip rehearses it; PART=suites runs only those
+	@$(RELEASE) --check
+	@docker/with-engine.sh $(RELEASE)
 
 lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRADE=package also upgrades
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file $(LOCKS)/dev.txt \

@@ -2,6 +2,8 @@
 
 import secrets
 import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -9,7 +11,7 @@ from release import image, packages
 from release.cluster import check_client, check_nodes, running_cluster
 from release.commands import uninterrupted
 from release.licences import dependency_list
-from release.report import CHECKSUMS, step, summary, write_checksums
+from release.report import CHECKSUMS, step, summary, table, write_checksums
 from release.repository import Plan, commit_release, deliver
 from release.suites import run_suites
 
@@ -22,16 +24,32 @@ CLIENT_CHECKS = "version; lock, queue and cache calls"
 def release(plan: Plan) -> None:
     """Makes the release and prints its summary. Raises ReleaseError if a step fails."""
     base = image.choose_base(plan)
-    with TemporaryDirectory(prefix="mufakat-release-") as folder:
-        source, artifacts = Path(folder) / "mufakat", Path(folder) / "artifacts"
+    with _candidate(plan) as (source, commit):
+        artifacts = source.parent / "artifacts"
         artifacts.mkdir()
-        with step(f"Committing version {plan.version} in a temporary clone"):
-            commit = commit_release(plan, source)
         checked = make_artifacts(plan, source, base, artifacts)
         passed = {} if plan.is_rehearsal else run_suites(plan, source, base)
         with uninterrupted():
             deliver(plan, source, artifacts)
             print(summary(plan, commit, checked, passed), flush=True)
+
+
+def run_in_advance(plan: Plan, names: Sequence[str]) -> None:
+    """Runs some suites of the release, which then skips them. Raises ReleaseError if one fails."""
+    base = image.choose_base(plan)
+    with _candidate(plan) as (source, _):
+        passed = run_suites(plan, source, base, names)
+    print(f"\n{table(list(passed.items()))}\n\nNo release was made. Without PART, the command runs the other suites.")
+
+
+@contextmanager
+def _candidate(plan: Plan) -> Iterator[tuple[Path, str]]:
+    """Yields a temporary clone with the release commit, and that commit. The clone's parent folder is free to use."""
+    with TemporaryDirectory(prefix="mufakat-release-") as folder:
+        source = Path(folder) / "mufakat"
+        with step(f"Committing version {plan.version} in a temporary clone"):
+            commit = commit_release(plan, source)
+        yield source, commit
 
 
 def make_artifacts(plan: Plan, source: Path, base: str, artifacts: Path) -> dict[str, str]:

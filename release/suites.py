@@ -8,6 +8,7 @@ import hashlib
 import json
 import sys
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,8 +16,8 @@ from release.commands import ReleaseError, run, run_visibly
 from release.repository import Plan
 
 GATE = ".ci/run"
-#: The results, below the developer's repository. git ignores this file, and `make clean` keeps it.
-RECORD = "build/release/passed.json"
+#: The results, below the developer's repository. Each is a file, so that several runs can add them at once.
+RESULTS = "build/release/passed"
 #: No package or image runs the files at these paths.
 NOT_SHIPPED = ("tests", "bench", "docs", ".github", "README.md", "CHANGELOG.md")
 
@@ -36,15 +37,18 @@ def suites_of(source: Path) -> list[Suite]:
     return [*nightly, Suite(GATE, (GATE,))]
 
 
-def run_suites(plan: Plan, source: Path, base: str) -> dict[str, str]:
-    """Runs the suites that have not passed yet. Returns when and where each has passed, or raises ReleaseError."""
-    path, suites = plan.root / RECORD, suites_of(source)
-    record = _read(path)
+def run_suites(plan: Plan, source: Path, base: str, names: Sequence[str] = ()) -> dict[str, str]:
+    """Runs the named suites, or all, unless they have passed before.
+
+    Returns when and where each has passed, or raises ReleaseError.
+    """
+    suites = _select(suites_of(source), names)
     results, failed = {}, []
     for number, suite in enumerate(suites, 1):
-        key = _key(plan, suite, base)
-        print(f"Suite {number} of {len(suites)}, {suite.name}: {record.get(key, 'running')}", flush=True)
-        if key not in record:
+        path = _result_file(plan, suite, base)
+        state = path.read_text("utf-8") if path.exists() else "running"
+        print(f"Suite {number} of {len(suites)}, {suite.name}: {state}", flush=True)
+        if not path.exists():
             began = time.monotonic()
             try:
                 run_visibly(*suite.command, cwd=source, MUFAKAT_BASE_IMAGE=base)
@@ -53,35 +57,27 @@ def run_suites(plan: Plan, source: Path, base: str) -> dict[str, str]:
                 print(error, flush=True)
                 failed.append(suite.name)
                 continue
-            minutes = (time.monotonic() - began) / 60
-            record[key] = f"passed in {minutes:.0f} min on {time.strftime('%Y-%m-%d')}, after {plan.parent[:9]}"
-            _write(path, record)
-        results[suite.name] = record[key]
+            minutes, date = (time.monotonic() - began) / 60, time.strftime("%Y-%m-%d")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(f"passed in {minutes:.0f} min on {date}, after {plan.parent[:9]}", "utf-8")
+        results[suite.name] = path.read_text("utf-8")
     if failed:
         raise ReleaseError(f"These suites failed: {', '.join(failed)}. The same command resumes with them.")
     return results
 
 
-def _key(plan: Plan, suite: Suite, base: str) -> str:
-    """Identifies what a suite tests. It uses the parent's files, because each attempt makes a new release commit."""
+def _select(suites: list[Suite], names: Sequence[str]) -> list[Suite]:
+    by_name = {suite.name: suite for suite in suites}
+    if unknown := [name for name in names if name not in by_name]:
+        raise ReleaseError(f"There is no part `{unknown[0]}`. Choose from {', '.join(by_name)}.")
+    return [by_name[name] for name in names] or suites
+
+
+def _result_file(plan: Plan, suite: Suite, base: str) -> Path:
+    """The name has a digest of the parent's files, because each attempt makes a new release commit."""
     entries = run("git", "ls-tree", plan.parent, cwd=plan.root).splitlines()
     tested = [entry for entry in entries if entry.partition("\t")[2] not in suite.ignored]
     # A changed definition of the parts could move a failing test into a part that has passed.
     parts = run("git", "ls-tree", plan.parent, "tests/nightly.py", cwd=plan.root)
     digest = hashlib.sha256("\n".join([base, parts, *tested]).encode()).hexdigest()
-    return f"{plan.version} {suite.name} {digest[:16]}"
-
-
-def _read(path: Path) -> dict[str, str]:
-    try:
-        return dict(json.loads(path.read_bytes())) if path.exists() else {}
-    except (ValueError, TypeError):
-        raise ReleaseError(f"{path} is damaged. Delete it to run all suites again.") from None
-
-
-def _write(path: Path, record: dict[str, str]) -> None:
-    # The rename keeps the earlier results if the program is killed meanwhile.
-    path.parent.mkdir(parents=True, exist_ok=True)
-    partial = path.with_suffix(".partial")
-    partial.write_text(json.dumps(record, indent=1), "utf-8")
-    partial.replace(path)
+    return plan.root / RESULTS / f"{plan.version}_{suite.name.replace('/', '-')}_{digest[:16]}"

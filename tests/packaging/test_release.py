@@ -159,6 +159,20 @@ def test_an_interrupted_release_keeps_the_finished_suites(clone, monkeypatch):
     assert "91.0.0" == version_of(clone)
 
 
+def test_parts_that_ran_in_advance_make_no_release_and_are_not_repeated(clone, monkeypatch, tmp_path_factory):
+    ran = tmp_path_factory.mktemp("suites") / "ran"
+    use_suites(monkeypatch, f'echo "$0" >> {ran}')
+    plan, before = plan_release(clone, "91.0.0", is_rehearsal=False), state_of(clone)
+
+    with pytest.raises(ReleaseError, match=r"no part `tow`\. Choose from one, two, gate"):
+        steps.run_in_advance(plan, ["one", "tow"])
+    steps.run_in_advance(plan, ["two"])
+    assert (["two"], before) == (ran.read_text().split(), state_of(clone))
+
+    steps.release(plan)
+    assert ["two", "one", "gate"] == ran.read_text().split()
+
+
 def test_a_release_runs_every_nightly_part_and_the_gate():
     assert [*nightly.PARTS, GATE] == [suite.name for suite in suites_of(ROOT)]
 
