@@ -3,7 +3,6 @@
 import asyncio
 import random
 import time
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import median
 
@@ -41,8 +40,6 @@ class Soak:
         self.workload = Workload(addresses, min(resources.PERIOD_SECONDS, seconds / 2), seed)
         self.schedule = Schedule(nodes, faults, random.Random(seed), self._clock)
         self.samples: list[Sample] = []
-        #: The count of each operation's successes, and the time at which it last rose.
-        self._progress = dict.fromkeys(self.workload.operations, (0, 0.0))
 
     def _clock(self) -> float:
         return time.monotonic() - self._began_s
@@ -83,18 +80,12 @@ class Soak:
             latency = {name: (median(each), max(each)) for name, each in self.workload.durations.items()}
             self.workload.durations.clear()
             self.samples.append(Sample(self._clock(), usages, self.workload.backlog, latency))
-            self._check_progress(self.workload.calls.done)
+            for what in self.workload.stalled(STALL_SECONDS_MAX):
+                self.workload.wrong.append(f"no {what} has succeeded for {STALL_SECONDS_MAX} s")
             if len(self.samples) % 6 == 0:
                 print(self._status(), flush=True)
         if self.workload.wrong:
             raise RuntimeError(f"a violation after {self._clock():.0f} s")
-
-    def _check_progress(self, done: Counter[str]) -> None:
-        for what, (before, since_s) in self._progress.items():
-            if done[what] > before:
-                self._progress[what] = (done[what], self._clock())
-            elif self._clock() - since_s > STALL_SECONDS_MAX:
-                self.workload.wrong.append(f"no {what} has succeeded for {STALL_SECONDS_MAX} s")
 
     def _status(self) -> str:
         sample, calls = self.samples[-1], self.workload.calls

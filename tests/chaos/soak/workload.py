@@ -37,7 +37,8 @@ Step = Callable[[Any, str], Awaitable[None]]
 
 def text_of(number: int, size: int) -> str:
     """Returns a text that depends on the number in all its parts, so that mixed or damaged texts are noticed."""
-    return (f"{number}:" * size)[:size]
+    part = f"{number}:"
+    return (part * (size // len(part) + 1))[:size]
 
 
 class Workload:
@@ -55,6 +56,8 @@ class Workload:
         self.messages = {name: Messages(self.wrong, name) for name in addresses}
         self._holds = Holds(self.wrong)
         self._counters = Counters(self.wrong)
+        #: The time of the last success, by protocol and method.
+        self._progress_s: dict[str, float] = {}
         #: The durations of the latest calls that do not wait on purpose, by protocol. The reader clears them.
         self.durations: defaultdict[str, list[float]] = defaultdict(list)
 
@@ -62,16 +65,9 @@ class Workload:
     def backlog(self) -> int:
         return sum(max(0, each.sent - each.consumed) for each in self.messages.values())
 
-    @property
-    def operations(self) -> list[str]:
-        """The names in `calls.done` whose counts must keep rising. The consumers pause, so `receive` is left out."""
-        methods = {"hold": "lock", "send": "send", "increment": "increment", "read": "get", "put": "put"}
-        return [
-            f"{name} {what}"
-            for name in self._addresses
-            for what, method in methods.items()
-            if hasattr(CLIENTS[name], method)
-        ]
+    def stalled(self, seconds: float) -> list[str]:
+        """Returns the operations that have made no progress for this time."""
+        return [what for what, at_s in self._progress_s.items() if time.monotonic() - at_s > seconds]
 
     async def run(self) -> None:
         """Returns after `stop`. The consumers run separately, because they must drain the queues afterwards."""
@@ -88,6 +84,7 @@ class Workload:
             for name in self._addresses:
                 for method, step, pause_s in steps:
                     if hasattr(CLIENTS[name], method):
+                        self._note_progress(name, method)
                         tasks.create_task(self._repeat(name, step, pause_s, lambda: self._is_running))
 
     async def consume(self) -> None:
@@ -119,11 +116,15 @@ class Workload:
         finally:
             await client.close()
 
+    def _note_progress(self, name: str, method: str) -> None:
+        self._progress_s[f"{name} {method}"] = time.monotonic()
+
     @contextmanager
-    def _timed(self, name: str, operation: str) -> Iterator[None]:
+    def _timed(self, name: str, method: str) -> Iterator[None]:
         began = time.monotonic()
-        with self.calls.watch(f"{name} {operation}", CALL_SECONDS):
+        with self.calls.watch(f"{name} {method}", CALL_SECONDS):
             yield
+            self._note_progress(name, method)
         self.durations[name].append(time.monotonic() - began)
 
     async def _lock(self, client: Any, name: str) -> None:
@@ -143,6 +144,7 @@ class Workload:
                 if hold and hold.safe():
                     self._holds.begin(key, hold.token)
                     self.calls.done[f"{name} hold"] += 1
+                    self._note_progress(name, "lock")
                     until = time.monotonic() + self._random.random() * seconds_max
                     while (left_s := until - time.monotonic()) > 0:
                         await asyncio.sleep(min(left_s, 0.05))
@@ -159,6 +161,8 @@ class Workload:
 
     async def _receive(self, client: Any, name: str) -> None:
         if self._is_running and (time.monotonic() - self._began_s) % self._period_s < self._period_s / 2:
+            # The backlog grows on purpose.
+            self._note_progress(name, "receive")
             return
         with self.calls.watch(f"{name} receive", 1 + 2 * CALL_SECONDS):
             await client.receive(partial(self._on_message, name))
@@ -166,6 +170,7 @@ class Workload:
     def _on_message(self, name: str, payload: str) -> None:
         number = int(payload.partition(":")[0])
         self.messages[name].consume(number)
+        self._note_progress(name, "receive")
         if payload != self._payload(name, number):
             self.wrong.append(f"message {number} of {name} is damaged")
 
@@ -175,7 +180,7 @@ class Workload:
             await client.increment(key)
 
     async def _read(self, client: Any, name: str) -> None:
-        with self._timed(name, "read"):
+        with self._timed(name, "get"):
             if self._recent and self._random.random() < 0.2:
                 await self._read_value(client, self._random.choice(self._recent))
             else:
