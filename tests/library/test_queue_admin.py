@@ -100,6 +100,13 @@ def test_dry_run_does_not_claim_a_loss(cli, two_dead, monkeypatch, caplog):
     assert two_dead.stats()["dead"] == 2
 
 
+def test_a_change_that_is_no_dry_run_is_not_reported_as_one(cli, two_dead):
+    result = cli("queue", "set", two_dead.name, "retry_delay=7", "dry_run=false")
+
+    assert "Dry run" not in result.output
+    assert (result.exit_code, two_dead.stats()["settings"]["retry_delay"]) == (0, 7)
+
+
 @pytest.mark.parametrize("ready", [0, 1])
 def test_move_command_warns_if_it_moves_nothing(cli, two_dead, ready):
     two_dead.send_many(range(ready))

@@ -152,6 +152,7 @@ SESSIONS = {
         queue send K x --header a   -> 2! not NAME=TEXT
         queue receive K --max 3     -> (?P<a>\S+) a\n(?P<sent>\S+) c
         queue set K retry_delay=60 max_deliveries=1 ->
+        queue set K max_bytes=null  -> 0! changes nothing
         queue set K retry_delay     -> 2! not SETTING=VALUE
         queue nack {a} --reason late ->
         queue peek K --state dead   -> (?s)ID.* WHY +VALUE\n.* late +a

@@ -1,5 +1,6 @@
 """The `mufakat queue` commands that administer a queue: `set`, `redrive`, `purge`, `delete`, `pause`, `resume`."""
 
+import json
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -36,7 +37,9 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
         name, equals, value = each.partition("=")
         if not equals or name in ("", "queue"):
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
-        changes[name] = value_of(value, is_text=False)
+        changes[name] = _decoded(value)
+        if changes[name] is None:
+            warn(f"`{each}` changes nothing. 0 removes a time to live, and an empty value removes dead_letter_queue.")
     _note_new(cluster, queue)
     if changes.get("dry_run"):
         preview = _configure(cluster, queue, changes)
@@ -52,9 +55,14 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
     cluster.print_response(response, lambda: None)
 
 
+def _decoded(given: str) -> Any:
+    value = value_of(given)
+    return value if isinstance(value, str) else json.loads(bytes(value))
+
+
 def _configure(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> dict[str, Any]:
     wait = 0.0 if REMOVING.isdisjoint(changes) else COUNTING_SECONDS_MAX
-    body = {"queue": queue} | {name: value for name, value in changes.items() if value is not None}
+    body = {"queue": queue, **changes}
     return cluster.run(lambda client: client.ask("queue.config", body, wait=wait))
 
 
