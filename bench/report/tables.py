@@ -87,7 +87,7 @@ def _headline(results: Results) -> str:
     return _paragraph(
         f"Three nodes and their clients on {peers.machine.processors} processors handle about {per_second(WRITE)} "
         f"cache writes, {per_second(READ)} cache reads, {per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} "
-        f"acknowledged messages per second over the stream. Depending on the load, Mufakat reaches {ratios(ETCD)} "
+        f"acknowledged messages per second over the stream. In short runs, Mufakat reaches {ratios(ETCD)} "
         f"times the rate of etcd, and {ratios(NATS)} times that of NATS JetStream "
         "([performance](docs/performance.md))."
     )
