@@ -38,14 +38,18 @@ def choose_base(plan: Plan) -> str:
     return base
 
 
-def build(plan: Plan, source: Path, base: str, folder: Path) -> Path:
-    """Builds the image of the clone `source`, and returns its file in `folder`. The engine keeps no copy."""
+def prepare(plan: Plan, source: Path, base: str) -> None:
+    """Provides the base image and the wheels that image builds in the clone `source` need, also those of tests."""
     if not _exists(base):
         run("docker/base-image.sh", base, cwd=source)
     if base == BASE_LOCAL or (plan.root / WHEELS).exists():
         # make cannot handle a space in a path, so it reaches our environment through a relative link.
         (source.parent / "tools").symlink_to(sys.prefix)
         run("make", WHEELS, "BIN=../tools/bin", cwd=source)
+
+
+def build(plan: Plan, source: Path, base: str, folder: Path) -> Path:
+    """Builds the image of the clone `source`, and returns its file in `folder`. The engine keeps no copy."""
     arguments = {
         BASE_VARIABLE: base,
         "MUFAKAT_VERSION": plan.version,

@@ -24,7 +24,7 @@ CLIENT_CHECKS = "version; lock, queue and cache calls"
 def release(plan: Plan) -> None:
     """Makes the release and prints its summary. Raises ReleaseError if a step fails."""
     base = image.choose_base(plan)
-    with _candidate(plan) as (source, commit):
+    with _candidate(plan, base) as (source, commit):
         artifacts = source.parent / "artifacts"
         artifacts.mkdir()
         checked = make_artifacts(plan, source, base, artifacts)
@@ -37,18 +37,20 @@ def release(plan: Plan) -> None:
 def run_in_advance(plan: Plan, names: Sequence[str]) -> None:
     """Runs some suites of the release, which then skips them. Raises ReleaseError if one fails."""
     base = image.choose_base(plan)
-    with _candidate(plan) as (source, _):
+    with _candidate(plan, base) as (source, _):
         passed = run_suites(plan, source, base, names)
     print(f"\n{table(list(passed.items()))}\n\nNo release was made. Without PART, the command runs the other suites.")
 
 
 @contextmanager
-def _candidate(plan: Plan) -> Iterator[tuple[Path, str]]:
+def _candidate(plan: Plan, base: str) -> Iterator[tuple[Path, str]]:
     """Yields a temporary clone with the release commit, and that commit. The clone's parent folder is free to use."""
     with TemporaryDirectory(prefix="mufakat-release-") as folder:
         source = Path(folder) / "mufakat"
         with step(f"Committing version {plan.version} in a temporary clone"):
             commit = commit_release(plan, source)
+        with step(f"Preparing image builds on {base}"):
+            image.prepare(plan, source, base)
         yield source, commit
 
 

@@ -43,6 +43,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(steps, "make_artifacts", make_artifacts)
     use_suites(monkeypatch, "true")
     monkeypatch.setattr(image, "choose_base", lambda plan: "base")
+    monkeypatch.setattr(image, "prepare", lambda plan, source, base: (source.parent / "prepared").touch())
     monkeypatch.setenv("MAMBA", "true")
     monkeypatch.setattr(repository, "TOOLS", ("git",))
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
@@ -161,7 +162,7 @@ def test_an_interrupted_release_keeps_the_finished_suites(clone, monkeypatch):
 
 def test_parts_that_ran_in_advance_make_no_release_and_are_not_repeated(clone, monkeypatch, tmp_path_factory):
     ran = tmp_path_factory.mktemp("suites") / "ran"
-    use_suites(monkeypatch, f'echo "$0" >> {ran}')
+    use_suites(monkeypatch, f'[ -e ../prepared ] && echo "$0" >> {ran}')
     plan, before = plan_release(clone, "91.0.0", is_rehearsal=False), state_of(clone)
 
     with pytest.raises(ReleaseError, match=r"no part `tow`\. Choose from one, two, gate"):
