@@ -38,8 +38,6 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
         if not equals or name in ("", "queue"):
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
         changes[name] = _decoded(value)
-        if changes[name] is None:
-            warn(f"`{each}` changes nothing. 0 removes a time to live, and an empty value removes dead_letter_queue.")
     _note_new(cluster, queue)
     if changes.get("dry_run"):
         preview = _configure(cluster, queue, changes)
@@ -52,6 +50,8 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
     response = _configure(cluster, queue, changes)
     if "removes" in response:
         warn(_removals(response))
+    if unchanged := [name for name, value in changes.items() if value is None]:
+        warn(f"null changes nothing, so these settings keep their values: {', '.join(unchanged)}.")
     cluster.print_response(response, lambda: None)
 
 
