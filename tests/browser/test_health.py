@@ -8,7 +8,7 @@ from playwright.sync_api import Page, WebSocketRoute, expect
 
 from mufakat_server.services.tools.launcher.commands.members import scale
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
-from tests.browser.tools import check_on_all_screens, edit_bodies
+from tests.browser.tools import check_on_all_screens, edit_bodies, edit_greetings
 from tests.cluster.tools import ask
 from tests.services.operations.test_overload import overloaded
 
@@ -87,10 +87,9 @@ def test_member_that_was_added_to_another_group_is_reached_through_any_node_of_t
 
 def test_group_whose_known_nodes_were_all_replaced_does_not_vanish(page):
     def with_former_nodes(body: dict[str, Any]) -> None:
-        if "site" in body:
-            body["nodes"] = [each.replace("queue", "former") for each in body["nodes"]]
+        body["nodes"] = [each.replace("queue", "former") for each in body["nodes"]]
 
-    edit_bodies(page, with_former_nodes)
+    edit_greetings(page, with_former_nodes)
     for view in ("cluster", "admin?show=members", "admin?show=backups", "search?text=a"):
         page.goto(f"/#/{view}")
 
@@ -101,7 +100,7 @@ def test_group_whose_known_nodes_were_all_replaced_does_not_vanish(page):
 
 
 def test_removed_node_that_is_still_in_the_greeting_raises_no_alarm(page):
-    edit_bodies(page, lambda body: body["nodes"].append("queue0") if "site" in body else None)
+    edit_greetings(page, lambda body: body["nodes"].append("queue0"))
     page.goto("/")
 
     expect(page.get_by_role("status").first).to_have_text(ALL_WELL)

@@ -6,7 +6,15 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.browser.tools import PHONE, SCRIPT, check_on_all_screens, edit_bodies, error_of, replace_responses
+from tests.browser.tools import (
+    PHONE,
+    SCRIPT,
+    check_on_all_screens,
+    edit_bodies,
+    edit_greetings,
+    error_of,
+    replace_responses,
+)
 from tests.cluster.tools import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -124,11 +132,7 @@ def test_node_with_damaged_data_has_no_entries_and_accepts_no_write(page):
 
 @pytest.mark.nightly
 def test_nine_nodes_scroll_within_their_card_on_a_phone(page):
-    def edit(body: dict[str, Any]) -> None:
-        if "site" in body:
-            body["groups"] = ["lock"]
-
-    edit_bodies(page, edit)
+    edit_greetings(page, lambda body: body.update(groups=["lock"]))
     page.set_viewport_size(PHONE)
     page.goto("/#/log?group=lock")
     expect(page.get_by_role("columnheader")).to_have_count(10)

@@ -67,6 +67,11 @@ def edit_bodies(page: Page, edit: Callable[[dict[str, Any]], None]) -> None:
     rewrite_responses(page, rewrite)
 
 
+def edit_greetings(page: Page, edit: Callable[[dict[str, Any]], None]) -> None:
+    """Lets `edit` change every greeting in place. A node's status also has the field `site`, but not `nodes`."""
+    edit_bodies(page, lambda body: edit(body) if {"site", "nodes"} <= body.keys() else None)
+
+
 def replace_responses(page: Page, respond: Callable[[str, str, dict[str, Any]], tuple[int, Any] | None]) -> None:
     """Calls `respond(node, operation, body)` for each request of the page. If it returns a status and a body, they
     are the response, and the node does not get the request."""
