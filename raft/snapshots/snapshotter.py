@@ -13,13 +13,13 @@ A node takes one snapshot at a time, and restores one at a time. A failed snapsh
 """
 
 import asyncio
+import gc
 import queue
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
 from itertools import chain
-from math import inf
 from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
@@ -55,6 +55,8 @@ PACE_MS = 250
 READERS_WAIT_SECONDS = 2.0
 #: The pause between two checks for such readers.
 READERS_POLL_SECONDS = 0.25
+#: Each further wait for them is this many times longer, because a wait ends with a full garbage collection.
+READERS_WAIT_FACTOR = 8
 #: Event topic for `subscribe`: the state machine has no state until `raft.driver.RESTORED_TOPIC` is announced.
 DROPPED_TOPIC = "raft.dropped"
 
@@ -359,13 +361,19 @@ async def _free(old: OldState, wait_seconds: float) -> bool:
             return False
         await asyncio.sleep(READERS_POLL_SECONDS)
         wait_seconds -= READERS_POLL_SECONDS
+        # A dead reference cycle looks like a reader. The traceback of a failed request is one, and Python may not
+        # collect it for days. A collection blocks the event loop, so it is the last resort.
+        if wait_seconds <= 0 and gc.isenabled() and old.is_in_use():
+            gc.collect()
     async for _ in in_slices(old.free()):
         pass
     return True
 
 
 async def _free_later(old: OldState) -> None:
-    await _free(old, inf)
+    wait_seconds = READERS_WAIT_SECONDS * READERS_WAIT_FACTOR
+    while not await _free(old, wait_seconds):
+        wait_seconds *= READERS_WAIT_FACTOR
 
 
 async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.Future[None]) -> bool:

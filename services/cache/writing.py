@@ -52,10 +52,11 @@ async def write(call: Call[CacheMachine], command: WriteCommand, size: int = 0) 
         raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The write has {size} bytes") + ".")
     if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:
         return _on_result(context, command, await _write_in_pieces(call, command))
-    store = machine.inner.store
+    # A variable for the store would keep it in memory through the traceback of a failed write.
+    is_large_open = machine.inner.store.large is not None
     is_plain = type(command) is Put and command.if_version is None and command.lease is None and command.keep_copy
     # During a large commit, the leader may hold back the write of one key, and with it the whole batch.
-    may_batch = is_plain and call.given_key is None and store.large is None and not call.is_behind_others()
+    may_batch = is_plain and call.given_key is None and not is_large_open and not call.is_behind_others()
     while True:
         try:
             if may_batch and type(command) is Put:

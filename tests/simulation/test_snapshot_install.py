@@ -63,9 +63,11 @@ class Gap:
 
         monkeypatch.setattr(snapshotter, "_free", free_and_wait)
 
-    def begin(self):
+    def begin(self, while_cut=None):
         world = self.world
         world.cut("n3", "n1"), world.cut("n3", "n2")
+        if while_cut:
+            world.run(while_cut)
         world.sleep(5)
         for number in range(45):
             world.run(write(world, "n1", f"other{number}"))
@@ -159,6 +161,26 @@ def test_old_states_are_gone_without_a_garbage_collection(gap):
 
     assert gap.freed == [True] * 3
     assert [each() for each in old] == [None] * 3
+
+
+@pytest.mark.parametrize("protocol", ["http", "redis"])
+def test_failed_writes_of_an_isolated_leader_do_not_keep_its_old_state(gap, protocol):
+    world = gap.world
+    if (leader := world.leader("cache")) is not gap.node:
+        leader.context.nodes["cache"].transfer_leadership("n3")
+    world.until(lambda: gap.node.context.nodes["cache"].leads, 10, "n3 leads")
+    world.run(write(world, "n3", "led"))
+
+    async def fail():
+        if protocol == "http":
+            assert (await ask(world, "n3", "POST", "/cache/incr", {"key": "lost"}))[0] >= 500
+        else:
+            (await connect(gap.node)).writer.write(said("INCR", "lost"))
+            await asyncio.sleep(1)
+
+    gap.begin(fail())
+
+    assert gap.freed == [True] * 3
 
 
 def test_state_in_use_stays_intact_and_is_freed_later(gap):

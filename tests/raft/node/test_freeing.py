@@ -1,11 +1,14 @@
 """Tests that an old state is freed completely, in short steps, and never while other code uses it."""
 
+import asyncio
 import gc
 import sys
+import weakref
 from itertools import pairwise
 
 import pytest
 
+from mufakat_server.raft.snapshots import snapshotter
 from mufakat_server.raft.snapshots.freeing import STEP_OBJECTS, OldState
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
@@ -68,3 +71,22 @@ def test_state_is_in_use_while_a_reader_has_its_store(group):
     assert old.is_in_use()
     del store
     assert not old.is_in_use()
+
+
+@pytest.mark.long
+async def test_dead_cycle_does_not_keep_the_state(monkeypatch):
+    """The reader outlives the first wait, and then becomes garbage of the oldest generation."""
+    monkeypatch.setattr(snapshotter, "READERS_WAIT_SECONDS", 0.001)
+    monkeypatch.setattr(snapshotter, "READERS_POLL_SECONDS", 0.001)
+    machine = filled("cache", 10)
+    state, reader = weakref.ref(machine.inner), [machine.inner.store]
+    reader.append(reader)
+    old = OldState(machine.drop())
+    assert not await snapshotter._free(old, 0.001)
+
+    del reader
+    assert old.is_in_use()
+    async with asyncio.timeout(30):
+        await snapshotter._free_later(old)
+
+    assert state() is None

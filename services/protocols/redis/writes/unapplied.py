@@ -82,6 +82,11 @@ class Unapplied:
         oldest.origin.batches -= 1
         del self._store.precomputed[oldest.index]
 
+    def clear(self) -> None:
+        """Forgets all batches. Their views refer to this object, and that cycle would keep the store in memory."""
+        self.batches.clear()
+        self._store.precomputed.clear()
+
     def line(self, time_ms: int, name: str, skipped: int = 0) -> Line | None:
         """Returns the live line of a key after all batches except the `skipped` newest ones."""
         for appended in islice(self.batches, skipped, None):

@@ -103,7 +103,7 @@ class Writer:
         """Drops all requests. Their origins send them to the next leader, unless their entries are committed."""
         if self._long_write is not None:
             self._long_write.cancel()
-        self._store.precomputed.clear()
+        self._unapplied.clear()
         self._node.proposals.gate = None
         self._node.proposals.review_held(now_ms, self._hold_ms_max)
 
