@@ -74,7 +74,9 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
     known = [*(each.nodes for each in TOPOLOGIES.values()), *(cluster.added.values() if cluster else ())]
     named = dict(map(_node, nodes)) or {node.id: () for each in known for node in each}
     target = (folder or context.home.root / "certs").absolute()
-    make_certificates(target, named, days)
+    if folder is None:
+        context.home.create()
+    make_certificates(target, named, days, for_containers=folder is None and context.home.is_private())
     echo(f"Created certificates for {', '.join(named)} in {target}. They are valid for {days} days.")
     settings = [f"{name}={target / file}" for name, file in SETTINGS.items()]
     if is_used:

@@ -161,6 +161,10 @@ class Home:
             raise UsageError(f"{self.root} is not a folder. Set MUFAKAT_HOME to the folder for the cluster.")
         self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
 
+    def is_private(self) -> bool:
+        """Returns True if only the owner can enter the folder, which must exist."""
+        return not self.root.stat().st_mode & 0o011
+
     def node_folder(self, topology: Topology, node: Node) -> Path:
         """Returns the folder that contains a node's log file and data directory."""
         return self.root / topology.name / node.id

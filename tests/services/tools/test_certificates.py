@@ -86,6 +86,29 @@ def test_the_ca_is_never_overwritten(tmp_path):
         make_certificates(tmp_path, {}, days=30)
 
 
+@pytest.mark.parametrize(
+    ("home_mode", "arguments", "modes"),
+    [
+        (None, [], [0o700, 0o755, 0o644, 0o600]),
+        (0o755, [], [0o755, 0o700, 0o600, 0o600]),
+        (0o710, [], [0o710, 0o700, 0o600, 0o600]),
+        (0o700, ["--folder", "home/certs"], [0o700, 0o700, 0o600, 0o600]),
+    ],
+)
+def test_containers_can_read_keys_only_within_a_private_home(tmp_path, monkeypatch, home_mode, arguments, modes):
+    monkeypatch.chdir(tmp_path)
+    home = tmp_path / "home"
+    if home_mode:
+        home.mkdir()
+        home.chmod(home_mode)
+
+    result = CliRunner().invoke(main, ["certs", "node1", *arguments], env={"MUFAKAT_HOME": str(home)})
+
+    assert result.exit_code == 0, result.output
+    names = ("", "certs", "certs/node1.key", "certs/ca.key")
+    assert [stat.S_IMODE((home / name).stat().st_mode) for name in names] == modes
+
+
 def test_a_missing_package_gives_an_install_hint(tmp_path, monkeypatch):
     """Nodes do not need the package, so `make up` does not install it."""
     monkeypatch.setitem(sys.modules, "mufakat_server.services.tools.launcher.commands.certificates", None)

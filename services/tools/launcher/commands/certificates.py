@@ -3,8 +3,8 @@
     FOLDER/ca.pem, ca.key         the CA; created once and reused
     FOLDER/node1.pem, node1.key   a node's certificate and key, for both clients and peers
 
-A second run issues new certificates from the same CA, and running nodes reload them. Only the file owner can read
-the keys. This module requires the optional package `cryptography`.
+A second run issues new certificates from the same CA, and running nodes reload them. The host's other users cannot
+read the keys. This module requires the optional package `cryptography`.
 """
 
 import datetime
@@ -37,11 +37,15 @@ class KeyPair(NamedTuple):
     key: ec.EllipticCurvePrivateKey
 
 
-def make_certificates(folder: Path, nodes: Mapping[str, Sequence[str]], days: int) -> None:
+def make_certificates(
+    folder: Path, nodes: Mapping[str, Sequence[str]], days: int, *, for_containers: bool = False
+) -> None:
     """Creates a certificate for each node, valid for `days` days.
 
     Args:
         nodes: maps each node id to its host names and addresses. The id and the loopback names are always added.
+        for_containers: lets every user who can reach `folder` read all files except the CA's key. Containers run as
+            another user. The parent of `folder` must keep the host's other users out.
     """
     if any(node.lower() == AUTHORITY for node in nodes):
         raise UsageError(f"The name `{AUTHORITY}` is reserved for the CA, which is created automatically.")
@@ -50,6 +54,10 @@ def make_certificates(folder: Path, nodes: Mapping[str, Sequence[str]], days: in
     for node, names in nodes.items():
         made = _signed(node, tuple(dict.fromkeys((node, *LOOPBACK_HOSTS, *names))), authority, days)
         _write(folder / node, made)
+    if for_containers:
+        folder.chmod(0o755)
+        for name in (f"{AUTHORITY}.pem", *(f"{node}.{kind}" for node in nodes for kind in ("pem", "key"))):
+            (folder / name).chmod(0o644)
 
 
 def _load_authority(folder: Path) -> KeyPair | None:
