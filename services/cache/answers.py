@@ -57,7 +57,7 @@ class Counted(Answer, kw_only=True):
 
 
 class Deleted(Answer, kw_only=True):
-    """`deleted` is false if the key did not exist."""
+    """`deleted` is false if the key did not exist and no value had its key tag."""
 
     deleted: bool
 

@@ -92,6 +92,8 @@ def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, requ
         assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, see {path}." in text
         assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, see {path}." in text
         assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
+    with pytest.raises(Conflict, match="`mufakat config set MUFAKAT_CLUSTER_ID`"):
+        up(shell(MUFAKAT_CLUSTER_ID="another"), request_combined)
 
 
 def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_combined, capsys):

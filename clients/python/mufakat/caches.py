@@ -209,7 +209,7 @@ class Cache:
             await asyncio.gather(*map(self.delete, names[first : first + DELETED_TOGETHER_MAX]))
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        """Deletes a key. Returns False if the key was absent.
+        """Deletes a key. Returns False if the key was absent and no value had its key tag.
 
         Raises:
             VersionMismatch: the current version differs from `if_version`.

@@ -209,8 +209,6 @@ def _conflict_message(
         )
     if given_id and given_id != cluster.id:
         lines.append(f"{ID_VARIABLE} is {given_id} in this shell's environment, but {cluster.id} in {path}.")
-    advice = "Unset it to use the cluster's value"
-    if differing:
-        one = shlex.quote(differing[0])
-        advice += f", or run `mufakat config set {one}` to save the shell's value for the cluster"
-    return "\n".join([*lines, f"{advice}."])
+    one = shlex.quote(differing[0] if differing else ID_VARIABLE)
+    saving = f"run `mufakat config set {one}` to save the shell's value for the cluster"
+    return "\n".join([*lines, f"Unset it to use the cluster's value, or {saving}."])
