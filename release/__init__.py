@@ -11,7 +11,7 @@
     report          progress, checksums and the summary
     commands        runs other programs, and stops them after an interruption
 
-Installations use the rest of this folder:
+`passed/` has the results of the suites. Installations use the rest of this folder:
 
     requirements/       the lock files
     build_hook          adds the `.pth` file to the server's wheel

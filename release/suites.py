@@ -13,11 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from release.commands import ReleaseError, run, run_visibly
-from release.repository import Plan
+from release.repository import RESULTS, Plan
 
 GATE = ".ci/run"
-#: The results, below the developer's repository. Each is a file, so that several runs can add them at once.
-RESULTS = "build/release/passed"
 #: No package or image runs the files at these paths.
 NOT_SHIPPED = ("tests", "bench", "docs", ".github", "README.md", "CHANGELOG.md")
 
@@ -46,7 +44,7 @@ def run_suites(plan: Plan, source: Path, base: str, names: Sequence[str] = ()) -
     results, failed = {}, []
     for number, suite in enumerate(suites, 1):
         path = _result_file(plan, suite, base)
-        state = path.read_text("utf-8") if path.exists() else "running"
+        state = path.read_text("utf-8").strip() if path.exists() else "running"
         print(f"Suite {number} of {len(suites)}, {suite.name}: {state}", flush=True)
         if not path.exists():
             began = time.monotonic()
@@ -59,8 +57,9 @@ def run_suites(plan: Plan, source: Path, base: str, names: Sequence[str] = ()) -
                 continue
             minutes, date = (time.monotonic() - began) / 60, time.strftime("%Y-%m-%d")
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(f"passed in {minutes:.0f} min on {date}, after {plan.parent[:9]}", "utf-8")
-        results[suite.name] = path.read_text("utf-8")
+            state = f"passed in {minutes:.0f} min on {date}, after {plan.parent[:9]}"
+            path.write_text(f"{state}\n", "utf-8")
+        results[suite.name] = state
     if failed:
         raise ReleaseError(f"These suites failed: {', '.join(failed)}. The same command resumes with them.")
     return results
@@ -74,9 +73,10 @@ def _select(suites: list[Suite], names: Sequence[str]) -> list[Suite]:
 
 
 def _result_file(plan: Plan, suite: Suite, base: str) -> Path:
-    """The name has a digest of the parent's files, because each attempt makes a new release commit."""
-    entries = run("git", "ls-tree", plan.parent, cwd=plan.root).splitlines()
-    tested = [entry for entry in entries if entry.partition("\t")[2] not in suite.ignored]
+    """Returns a path that depends on the tested files. The commit would not do, because each attempt makes one."""
+    entries = run("git", "ls-tree", "-r", "-z", plan.parent, cwd=plan.root).split("\0")
+    ignored = tuple(f"{path}/" for path in (*suite.ignored, RESULTS))
+    tested = [entry for entry in entries if not (entry.partition("\t")[2] + "/").startswith(ignored)]
     # A changed definition of the parts could move a failing test into a part that has passed.
     parts = run("git", "ls-tree", plan.parent, "tests/nightly.py", cwd=plan.root)
     digest = hashlib.sha256("\n".join([base, parts, *tested]).encode()).hexdigest()

@@ -55,7 +55,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def state_of(clone: Path) -> str:
     """Returns the branches, the tags, the uncommitted changes and the output folders."""
-    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored -- :!build; git diff", cwd=clone)
+    return run("sh", "-c", "git show-ref --head; git status --porcelain --ignored -- :!release; git diff", cwd=clone)
 
 
 @pytest.mark.parametrize(
@@ -143,6 +143,17 @@ def test_a_release_resumes_with_the_suites_that_have_not_passed_on_this_code(
 
     assert repeated.split() == ran.read_text().split()
     assert ["one", "two", "gate"] == re.findall(r"^  (\w+) +passed in", capsys.readouterr().out, re.MULTILINE)
+
+
+def test_another_clone_resumes_with_the_committed_results(clone, monkeypatch, tmp_path_factory):
+    steps.run_in_advance(plan_release(clone, "91.0.0", is_rehearsal=False), ["one", "gate"])
+    other = tmp_path_factory.mktemp("other")
+    run("sh", "-ec", f"git add .; git commit -m Results; git clone . {other}; cp .git/config {other}/.git", cwd=clone)
+    use_suites(monkeypatch, '[ "$0" = two ]')
+
+    steps.release(plan_release(other, "91.0.0", is_rehearsal=False))
+
+    assert "91.0.0" == version_of(other)
 
 
 def test_an_interrupted_release_keeps_the_finished_suites(clone, monkeypatch):
