@@ -32,4 +32,4 @@ def test_containers_serve_and_reload_generated_certificates(tmp_path, built_imag
 
         wait_until(serves_the_file, timeout_seconds=30)
     finally:
-        mufakat("down --wipe --force")
+        mufakat("down --wipe")

@@ -84,7 +84,7 @@ class Cache:
         self._portal.run(self._cache.delete_many([*several(keys, "keys")]))
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        """Deletes a key. Returns False if the key was absent."""
+        """Deletes a key. Returns False if the key was absent and no value had its key tag."""
         return self._portal.run(self._cache.delete(key, if_version=if_version))
 
     def incr(self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None) -> int:
