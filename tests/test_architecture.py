@@ -484,6 +484,13 @@ def test_no_raft_callback_does_nothing_until_it_is_assigned():
     assert [f"{module}:{it.lineno}" for module, it in assignments if isinstance(it.value, ast.Lambda)] == []
 
 
+def test_no_constant_is_raised():
+    """A shared exception keeps its traceback for ever, and with it all local variables, such as a whole state."""
+    raised = [each for each in walk(modules_in("raft", "services", "common")) if isinstance(each[1], ast.Raise)]
+
+    assert [f"{module}:{it.lineno}" for module, it in raised if getattr(it.exc, "id", "").isupper()] == []
+
+
 def test_only_compat_names_releases_by_commit():
     """A reader cannot tell from a hash what a release lacks."""
     hashes = re.compile("fc3f489|a6f0564|34a1b20|b5d9ecf4|8ce8e026")

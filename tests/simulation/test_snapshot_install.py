@@ -183,6 +183,17 @@ def test_failed_writes_of_an_isolated_leader_do_not_keep_its_old_state(gap, prot
     assert gap.freed == [True] * 3
 
 
+def test_finished_redis_reads_do_not_keep_the_old_state(gap):
+    async def read():
+        client = await connect(gap.node)
+        return [await client("BLPOP", "list", "0.1"), await client("EVAL_RO", "return 7", 0)]
+
+    assert gap.world.run(read()) == [None, 7]
+    gap.begin()
+
+    assert gap.freed == [True] * 3
+
+
 def test_state_in_use_stays_intact_and_is_freed_later(gap):
     lock = gap.node.context.nodes["lock"].machine.inner
     old = weakref.ref(lock)

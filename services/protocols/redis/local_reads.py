@@ -67,7 +67,7 @@ class LocalReads:
         store = (await self._call.linearizable()).store
 
         def find(name: str) -> Row | None:
-            line: Row | None = store.line_at(name, staged.now_ms)
+            line: Row | None = store.line_at(name, now_ms)
             if name in store.unsettled or (line is None and store.has(name)):
                 raise RowNotRead
             return line
@@ -77,6 +77,8 @@ class LocalReads:
                 raise RowNotRead
 
         staged = self._views.open(find)
+        # If `find` referred to `staged`, that cycle would keep the store in memory.
+        now_ms = staged.now_ms
         staged.on_listing = on_listing
         batch = Batch(staged)
         if batch.add(Job(request)) is not Verdict.RAN or staged.changes or staged.messages or staged.loaded:

@@ -39,8 +39,8 @@ CHANGES_MAX = 20_000
 #: If another node has lost a conflict, this node waits for this long, so that a distant node does not starve.
 COURTESY_SECONDS = 0.01
 
-_NOT_UPGRADED = RedisError("ERR some cache nodes do not support this command yet; upgrade all of them first")
-_OVERTAKEN = RedisError("TRYAGAIN other clients kept changing these keys; the command had no effect")
+_NOT_UPGRADED = "ERR some cache nodes do not support this command yet; upgrade all of them first"
+_OVERTAKEN = "TRYAGAIN other clients kept changing these keys; the command had no effect"
 
 
 class OptimisticWriter:
@@ -129,12 +129,12 @@ class OptimisticWriter:
             if self._views.is_upgraded:
                 self._requeue(pending)
             else:
-                settle(pending.answered, [_NOT_UPGRADED])
+                settle(pending.answered, [RedisError(_NOT_UPGRADED)])
 
     async def _replicate(self, batch: Batch) -> None:
         staged = batch.staged
         if len(staged.changes) > CHANGES_MAX:
-            raise _NOT_UPGRADED
+            raise RedisError(_NOT_UPGRADED)
         result = await self._send(batch)
         if result["ok"]:
             self._losses, self._singles = 0, max(0, self._singles - 1)
@@ -149,7 +149,7 @@ class OptimisticWriter:
             for job in batch.jobs:
                 settle(self._waiting.pop(job).answered, [error_of(result)])
         elif self._losses >= (TRIES_MAX if staged.long_run is None else LONG_TRIES_MAX):
-            raise _OVERTAKEN
+            raise RedisError(_OVERTAKEN)
         else:
             self._losses += 1
 
