@@ -61,7 +61,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
     """Create a private certificate authority (CA) and a TLS certificate for each node.
 
     NODE is a node id, optionally with the node's host names and addresses: node1=10.0.0.1,db1.example.org. The
-    default is all nodes that `mufakat up` can start. Run the command again for new certificates from the same CA.
+    default is all nodes that `mufakat up` can start. To renew the certificates, repeat all arguments.
     """
     try:
         from mufakat_server.services.tools.launcher.commands.certificates import make_certificates

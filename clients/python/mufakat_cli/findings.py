@@ -384,7 +384,7 @@ def _certificates(responses: Reports) -> Iterator[Finding]:
         what = f"The certificates that {', '.join(nodes)} present to {listeners} must be renewed: the first {when}."
     yield Finding(
         what,
-        "If `mufakat certs` made the files, run it again with the same nodes and folder. Otherwise replace them "
+        "If `mufakat certs` made the files, run it again with the same arguments. Otherwise replace them "
         "with new ones from your CA. Nodes load new files without a restart.",
     )
 
