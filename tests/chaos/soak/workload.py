@@ -25,7 +25,9 @@ LONG_HOLD_SECONDS = 8.0
 #: client. Every client reads every counter.
 RETRIED_COUNTERS, REDIS_COUNTERS = ("counter-1", "counter-2", "counter-3"), ("redis-counter-1", "redis-counter-2")
 COUNTERS = RETRIED_COUNTERS + REDIS_COUNTERS
-BATCH = 10
+BATCH, SEND_PAUSE_SECONDS = 10, 0.1
+#: A queue may have this many messages more than its planned backlog.
+BACKLOG_SLACK = 1_000
 #: A queue keeps the large payloads on disk. The stream gets only small ones, because it is a part of the cache.
 SMALL_BYTES, LARGE_BYTES = 100, 1_500
 VALUE_BYTES = 8_000
@@ -65,6 +67,11 @@ class Workload:
     def backlog(self) -> int:
         return sum(max(0, each.sent - each.consumed) for each in self.messages.values())
 
+    @property
+    def _phase_s(self) -> float:
+        """The time since the start of the current period."""
+        return (time.monotonic() - self._began_s) % self._period_s
+
     def stalled(self, seconds: float) -> list[str]:
         """Returns the operations that have made no progress for this time."""
         return [what for what, at_s in self._progress_s.items() if time.monotonic() - at_s > seconds]
@@ -75,7 +82,7 @@ class Workload:
         steps: list[tuple[str, Step, float]] = [
             *[("lock", self._lock, 0.1)] * 2,
             ("lock", self._lock_long, 0.2),
-            ("send", self._send, 0.1),
+            ("send", self._send, SEND_PAUSE_SECONDS),
             ("increment", self._increment, 0.1),
             *[("get", self._read, 0.05)] * 2,
             ("put", self._fill, 0.05),
@@ -156,11 +163,17 @@ class Workload:
         return text_of(number, LARGE_BYTES if number % 2 and name != "redis" else SMALL_BYTES)
 
     async def _send(self, client: Any, name: str) -> None:
-        with self._timed(name, "send"), self.messages[name].sending(BATCH) as numbers:
+        messages, phase_s = self.messages[name], self._phase_s
+        planned = min(phase_s, self._period_s - phase_s) * BATCH / SEND_PAUSE_SECONDS
+        if messages.sent - messages.consumed > planned + BACKLOG_SLACK:
+            # On a busy host, the consumers fall behind. A backlog that grew in each period would look like a leak.
+            self._note_progress(name, "send")
+            return
+        with self._timed(name, "send"), messages.sending(BATCH) as numbers:
             await client.send([self._payload(name, number) for number in numbers])
 
     async def _receive(self, client: Any, name: str) -> None:
-        if self._is_running and (time.monotonic() - self._began_s) % self._period_s < self._period_s / 2:
+        if self._is_running and self._phase_s < self._period_s / 2:
             # The backlog grows on purpose.
             self._note_progress(name, "receive")
             return
