@@ -492,7 +492,7 @@ def test_no_constant_is_raised():
 
 
 def test_only_compat_names_releases_by_commit():
-    """A reader cannot tell from a hash what a release lacks."""
+    """Other modules must name the missing feature, because a hash tells the reader nothing."""
     hashes = re.compile("fc3f489|a6f0564|34a1b20|b5d9ecf4|8ce8e026")
     naming = [name for name, path in all_modules().items() if hashes.search(path.read_text("utf-8"))]
 

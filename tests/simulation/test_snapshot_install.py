@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 SETTINGS = {
     "MUFAKAT_REDIS_PORT": str(REDIS_PORT), "MUFAKAT_SNAPSHOT_ENTRIES": "20", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0",
 }  # fmt: skip
-#: Requests whose response tells the old and the new state from an empty state, with the text that proves it.
+#: Each request has a text that its response must contain. A response from an empty state lacks that text.
 READS = [
     ("POST", "/cache/get", {"key": "kept"}, "precious"),
     ("POST", "/cache/get", {"key": "kept", "stale_ok": True}, "precious"),
