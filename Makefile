@@ -218,7 +218,7 @@ soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECOND
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
-bench: $(DEV)  ## measure all figures of the docs (about 45 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
+bench: $(DEV)  ## measure the main figures of the docs (about 45 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
 
 bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload STREAM=1

@@ -155,16 +155,17 @@ def verify_command(file: str) -> None:
 )
 @click.option("--cluster", default="", help="The nodes of the group: node1=host:port,...")
 @click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
-@click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove the data that it wrote.")
+@click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove its unfinished group.")
 def restore_command(
     file: str | None, group: str, address: str, env_file: Path | None, timeout_seconds: float | None,
     topology: str | None, data_dir: Path | None, cluster: str, life: str, *, is_data_allowed: bool, abandon: bool,
 ) -> None:  # fmt: skip
     """Restore the groups of the backup FILE. A restore never overwrites data.
 
-    FILE may also be `-` for standard input, or a folder of `backup --keep` for its newest backup. The cluster of
-    `mufakat up` must be down. Other clusters must run with empty disks and MUFAKAT_BOOTSTRAP=backup; name one of
-    their nodes with --node or --env-file. To finish an interrupted restore, repeat the command.
+    FILE may also be `-` for standard input, or a folder of `backup --keep` for its newest backup. A cluster of
+    `mufakat up --mode local` must be down. Without --data-dir, other clusters must run with empty disks and
+    MUFAKAT_BOOTSTRAP=backup; name one of their nodes with --node or --env-file. To finish an interrupted restore,
+    repeat the command.
     """
     from mufakat_server.services.tools.launcher.recovery.restoring import (
         abandon_restore,

@@ -164,7 +164,11 @@ def up_command(
 
 
 @main.command("down")
-@click.option("--wipe", is_flag=True, help="Also delete the nodes' data, and the cluster's settings and tokens.")
+@click.option(
+    "--wipe",
+    is_flag=True,
+    help="Also delete the nodes' data and, unless other data remains, the settings and tokens.",
+)
 def down_command(wipe: bool) -> None:
     """Stop the whole cluster. Its data is kept for the next `up`."""
     down(LauncherContext.from_environ(), wipe=wipe)
@@ -193,8 +197,8 @@ def stop_command(node: tuple[str, ...], is_forced: bool) -> None:
 def restart_command(node: tuple[str, ...], is_forced: bool, timeout_seconds: float | None) -> None:
     """Restart the given nodes, or all nodes, one at a time with the current settings.
 
-    Nodes that are down, frozen or partitioned come first, and leaders last. Each node must be ready again before the
-    next one stops.
+    Nodes that are down, frozen or partitioned come first, all together, and leaders last. Each node must be ready
+    again before the next one stops.
     """
     restart_nodes(LauncherContext.from_environ(timeout_seconds), node, is_forced=is_forced)
 

@@ -18,5 +18,6 @@ TIMEOUT = click.option(
     type=float,
     metavar="SECONDS",
     callback=_check,
-    help="Time limit for each wait for started nodes. Default: wait as long as they make progress.",
+    help="Time limit for each wait for started nodes. Default: wait as long as they make progress; for `restore`, "
+    "90 s plus time to load the backup.",
 )

@@ -124,7 +124,9 @@ def incr_command(
 )  # fmt: skip
 @with_cluster_and_json
 def eviction_command(cluster: Cluster, policy: str | None) -> None:
-    """Print what a full cache evicts, or set this POLICY for the whole cluster. No policy evicts a lock.
+    """Print what a full cache evicts, or set this POLICY for the whole cluster.
+
+    No policy evicts a string that was last written with NX and an expiry. Other Redis locks may be evicted.
 
     \b
     volatile-first  plain strings; last those that Redis clients wrote without an expiry

@@ -140,7 +140,7 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
     """Release the lock KEY.
 
     TOKEN is the token that `acquire` printed. It is optional with --owner. Exit code 5 means that you no longer
-    hold the lock. Exit code 3 means that another owner holds it.
+    hold the lock. Without --owner, the code is 3 instead if the lock has a newer holder.
     """
     owner, token = _hold(cluster, key, token, owner)
     response = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
@@ -277,7 +277,7 @@ def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: s
 @click.option("--owner", metavar="NAME", help="End only this owner's hold. Default: all holds.")
 @with_cluster_and_json
 def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None:
-    """Take the lock KEY away from its holders. The next waiter gets it immediately.
+    """Take the lock KEY away from its holders.
 
     The holder may still be working. If authentication is on, this requires the role `admin`.
     """
@@ -345,7 +345,7 @@ def run_command(
     With --once, COMMAND runs once per period (such as a day) across all hosts. After it has succeeded, later calls in
     that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Without
     --period-start, two calls close to the start of a period, such as at 23:50 and 00:05, count for the same period.
-    --every works like --once, for intervals such as 15m.
+    --every works like --once, for intervals such as 15m. With --shared or --slots, several holders may run COMMAND.
 
     The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
 

@@ -86,7 +86,7 @@ def _removals(response: Mapping[str, Any]) -> str:
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @with_cluster_and_json
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
-    """Requeue the dead letters of QUEUE as new messages.
+    """Requeue the dead letters of QUEUE.
 
     Without IDs, requeues all dead letters that fit into the queue. Prints how many were requeued. If authentication
     is on, this requires the role `admin`.

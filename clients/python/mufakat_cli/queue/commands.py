@@ -136,7 +136,7 @@ def _header(text: str) -> tuple[str, str]:
 @click.option(
     "--visibility",
     type=Seconds(above=True, most=VISIBILITY_SECONDS_MAX),
-    help="Time until the message is redelivered. Default: 30.",
+    help="Time until the message is redelivered. Default: the queue's `visibility`.",
 )
 @click.option("--ack", "is_done", is_flag=True, help="Print only the values, then acknowledge them.")
 @with_cluster_and_json
@@ -227,7 +227,7 @@ def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
 @click.option("--dead", "is_dead", is_flag=True, help="Make it a dead letter instead of redelivering it.")
 @with_cluster_and_json
 def nack_command(cluster: Cluster, message: str, delay: float | None, reason: str | None, *, is_dead: bool) -> None:
-    """Return a message to its queue, by default for immediate redelivery.
+    """Return a message to its queue, by default for redelivery after the queue's `retry_delay`.
 
     MESSAGE is the ID:RECEIPT that `receive` printed.
     """
