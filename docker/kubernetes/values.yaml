@@ -57,7 +57,7 @@ service:
   annotations: {}
 
 networkPolicy:
-  # Closes the peer port to other pods.
+  # Closes the peer port to other pods, if your network enforces NetworkPolicies.
   enabled: true
 
 tls:

@@ -12,7 +12,7 @@ class Backoff:
 
     Attributes:
         jitter: each delay varies randomly by up to this fraction, so that retries are spread out.
-        max_attempts: the total number of attempts, or None for no limit.
+        max_attempts: the total number of attempts, or None. The queue's `max_deliveries` applies too.
     """
 
     first: float = 1.0

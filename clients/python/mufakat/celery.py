@@ -268,7 +268,7 @@ class Channel(RoutingChannel):
 
 
 class Transport(virtual.Transport):
-    """The kombu transport for `mufakat://`. It has three options: `visibility_timeout` (in seconds), `token`, and
+    """The kombu transport for `mufakat://`. It adds three options: `visibility_timeout` (in seconds), `token`, and
     `name_prefix` (a prefix for the names of all queues and keys in the cluster)."""
 
     Channel = Channel

@@ -49,7 +49,8 @@ class Client(ClientBase):
             shared: hold the lock together with other shared holders.
             period: a label such as `2026-12-20`, for work that must run once per period. Once an `async with` block
                 has ended without an error, acquiring the lock with the same label raises `AlreadyDone`. With
-                `shared` or `slots`, all holders that have started by then do the work.
+                `shared` or `slots`, all holders that have started by then do the work. A lock remembers only its
+                last period.
             slots: use the lock as a semaphore with this many slots. All holders must pass the same number. A caller
                 with a different number waits until all current holders have released the lock.
             take: the number of slots to acquire atomically.
@@ -123,7 +124,7 @@ def connect(
         addresses: node addresses, as a list or comma-separated, such as `http://a:8000,http://b:8000`. Two or three
             are enough, because the client discovers the others.
         token: the access token, if the cluster requires one.
-        timeout: seconds that a call may take, in addition to its `wait`.
+        timeout: seconds that a request may take, in addition to its `wait`.
         name: identifies this process as a lock owner or consumer. The default is the host name and process id.
         ca: the path of a CA file for `https://` addresses. The default is the file named by MUFAKAT_TLS_CA, or else
             the system's certificate authorities.

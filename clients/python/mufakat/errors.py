@@ -12,8 +12,9 @@
     ├── Overloaded         not executed, because of load or a limit: send less, or free some space
     └── Refused            not executed, because the request is invalid or not allowed: correct it
 
-The class of an error always shows whether the request may have been executed. One exception prevents repeated
-work: the client keeps retrying a `nack`, a `reject`, and an `ack` without follow-up messages; see `Message.ack`.
+The class of an error shows whether the request may have been executed. But after any error, `send_many`, `put_many`,
+`delete_many` and a `cancel` of over 1,000 messages may be partly done. The client also keeps retrying a `nack`, a
+`give_back`, a `reject`, and an `ack` without follow-up messages; see `Message.ack`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class MufakatError(Exception):
 
     Attributes:
         detail: a readable explanation, with advice.
-        reason: the error code of the response, such as `deadlock`. It is empty if no node sent one.
+        reason: the error code of the response, such as `deadlock`. It can be empty if no node sent one.
         facts: the other fields of the response.
     """
 
@@ -49,7 +50,7 @@ class AlreadyDone(MufakatError):
 class LockLost(MufakatError):
     """The lock was lost before the `with` block ended, and another owner may hold it now.
 
-    Either the lock expired while no node was reachable, or its release was forced.
+    The lock was not renewed in time, its release was forced, or the client was closed.
     """
 
 
@@ -92,7 +93,7 @@ class Overloaded(MufakatError):
 
 
 class Refused(MufakatError):
-    """The request was not executed, because it is invalid or the access token does not allow it. Do not retry it."""
+    """The request was not executed, because it is invalid or not allowed. Correct the cause before you retry."""
 
 
 _BY_REASON: dict[str, type[MufakatError]] = {

@@ -121,7 +121,7 @@ class Held(Holder):
 
     @property
     def expires_in(self) -> float:
-        """Seconds for which the lock is certainly held without another renewal."""
+        """Seconds for which the lock is held without another renewal, unless its release is forced."""
         return 0.0 if self.lost or self._is_released else max(self._until_s - now_s(), 0.0)
 
     def ensure_held(self) -> None:
@@ -134,7 +134,7 @@ class Held(Holder):
             raise lost_error(self.key)
 
     def safe(self) -> bool:
-        """Returns True if the lock is certainly held at this moment."""
+        """Returns True if the lock is still held. A forced release is noticed only at the next renewal."""
         return self.expires_in > 0
 
     async def sleep_or_lost(self, seconds: float) -> bool:

@@ -26,7 +26,7 @@ class DeadLetter:
     """A message that was rejected or failed too often, and is no longer delivered.
 
     Attributes:
-        age: seconds since the message was sent.
+        age: seconds since the message was sent or last moved.
         reason: the cause of the failure, if one was recorded.
         consumer: the last consumer that received the message.
         headers: the headers that were sent with the payload.

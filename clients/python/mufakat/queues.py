@@ -1,7 +1,7 @@
 """The queue API: sending, consuming and workers. `messages` handles delivered messages.
 
-A message stays in its queue until it is acknowledged, and no other consumer gets it while a worker function handles
-it. `_working` runs the workers.
+A delivered message stays in its queue, and no other consumer gets it while its visibility timeout is extended in
+time. `_working` runs the workers.
 """
 
 from __future__ import annotations
@@ -140,8 +140,9 @@ class Queue(Administering, Scheduling, Moving):
         """Cancels the messages with these ids, so that they are no longer delivered.
 
         Returns:
-            The result for each id: `cancelled`, `in_flight` (a consumer has the message; its handler is stopped
-                and `Message.lost` becomes true) or `not_found` (the message is already done or is a dead letter).
+            The result for each id: `cancelled`, `in_flight` (a consumer has the message; at its next extension,
+                `Message.lost` becomes true and an async handler is stopped) or `not_found` (the message is already
+                done or is a dead letter).
         """
         states: dict[str, str] = {}
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]
@@ -322,7 +323,7 @@ class Worker(Generic[Arguments]):
         return self._handler.function(*args, **options)
 
     async def run(self, *, drain: float = DRAIN_SECONDS) -> None:
-        """Like `Client.run`, for this worker only."""
+        """Like `Client.run`, for this worker only. With `mufakat.sync`, use `Client.run` instead."""
         run = Run(self.queue.client, [self._handler], drain)
         with listening(run):
             await run.run()

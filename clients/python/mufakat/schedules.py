@@ -21,7 +21,7 @@ class Schedule:
         cron: the cron expression, in the time zone `zone`. None if the schedule uses the interval `every`.
         next: the next due time.
         last: the last due time.
-        outcome: the result at the last due time: `fired`, `missed` (the cluster was down), `refused` (the queue
+        outcome: the result at the last due time: `fired`, `missed` (over a minute late), `refused` (the queue
             was full, and the cluster retries) or `skipped` (a message with the `dedup_id` was unfinished).
         fired: the number of messages sent.
         refused: the number of messages whose first attempt failed because the queue was full.
@@ -76,13 +76,13 @@ class Scheduling:
             cron: a cron expression: minute, hour, day of the month, month, day of the week.
             zone: the time zone of `cron`.
             every: an interval of at least 1 second, instead of `cron`.
-            missed: which messages to send late if the cluster was down at their due time: `none`, `last` or `all`.
+            missed: which messages to send if they are over a minute late: `none`, `last` or `all` (up to 1,000).
             payload, delay, priority, ttl: as in `send`, for each message.
             group: a message group. The runs are then delivered in order, one at a time.
             dedup_id: a run is skipped while the queue has an unfinished message with this id.
 
         Returns:
-            The due time of the first message.
+            The due time of the next message.
         """
         if (cron is None) == (every is None):
             raise ValueError("Pass exactly one of `cron` and `every`.")

@@ -5,7 +5,8 @@
 
 Each class wraps the class of the same name in `mufakat`, which documents the arguments. A background thread renews
 locks and visibility timeouts, even while the program is busy. Your thread is not interrupted when it loses a lock,
-so call `Held.ensure_held` before a side effect.
+so call `Held.ensure_held` before a side effect. `Worker` is not wrapped: its `run` is a coroutine, so use
+`Client.run`.
 """
 
 from __future__ import annotations

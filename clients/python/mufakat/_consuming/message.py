@@ -132,7 +132,7 @@ class Message(Generic[Payload]):
         return self._lost
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """Acknowledges the message. Returns False if it had already been cancelled, or requeued for redelivery.
+        """Acknowledges the message. Returns False if it is `lost`, or was already requeued for redelivery.
 
         Args:
             then: follow-up messages. They are sent atomically with the acknowledgement.

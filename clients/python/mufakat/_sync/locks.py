@@ -38,7 +38,7 @@ class Held:
 
     @property
     def expires_in(self) -> float:
-        """Seconds for which the lock is certainly held without another renewal."""
+        """Seconds for which the lock is held without another renewal, unless its release is forced."""
         return self._held.expires_in
 
     def ensure_held(self) -> None:
@@ -50,7 +50,7 @@ class Held:
         self._held.ensure_held()
 
     def safe(self) -> bool:
-        """Returns True if the lock is certainly held at this moment."""
+        """Returns True if the lock is still held. A forced release is noticed only at the next renewal."""
         return self._held.safe()
 
     def sleep_or_lost(self, seconds: float) -> bool:

@@ -223,7 +223,7 @@ class Queue:
     def worker(
         self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Any:
-        """Registers a function as a worker of this queue. `Client.run` calls it in a thread for each message."""
+        """Registers a function as a worker of this queue. `Client.run` calls it for each message."""
         make = self._queue.worker(type=type, retry=retry, concurrency=concurrency)
         return make if function is None else make(function)
 
@@ -262,7 +262,7 @@ class Queue:
         group: str | None = None,
         dedup_id: str | None = None,
     ) -> datetime:
-        """Schedules a recurring message, which continues after this program exits. Returns the first due time."""
+        """Schedules a recurring message, which continues after this program exits. Returns the next due time."""
         scheduling = self._queue.schedule(
             name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
             ttl=ttl, group=group, dedup_id=dedup_id,
