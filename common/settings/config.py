@@ -66,7 +66,7 @@ class Settings:
     cluster: Mapping[str, Address] = _setting(
         {},
         "All nodes of these groups, including this node, with their client ports: node1=host:port,node2=... Empty: "
-        "a single node on port 8000.",
+        "a single node, by default on port 8000.",
         parse_cluster,
     )
     join: bool = _setting(
@@ -177,8 +177,12 @@ class Settings:
         "default is 0: no growth.",
         bounds=(0, 120_000),
     )
-    request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
-    leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
+    request_timeout_ms: int = _setting(
+        1_800, "Timeout of a request, without its `wait`. See request_timeout_limit_ms.", bounds=(50, 600_000)
+    )
+    leader_wait_ms: int = _setting(
+        1_500, "Time that a request waits for a leader. See request_timeout_limit_ms.", bounds=(0, 600_000)
+    )
     request_timeout_limit_ms: int = _setting(
         30_000,
         "While the log makes progress, Redis commands and requests with a deadline may wait this long. If you set "
@@ -187,7 +191,7 @@ class Settings:
     )
     body_bytes_max: int = _setting(
         1_310_720,
-        "Maximum size of a request body. SQS sends and cache writes have their own limits.",
+        "Maximum size of a request body. SQS sends, cache writes and `mget` have their own limits.",
         bounds=(1_024, 4 << 20),
     )
     value_bytes_max: int = _setting(

@@ -122,9 +122,9 @@ async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written
 async def get_value(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw:
     """Read a value.
 
-    The read is linearizable, even if this node serves it from its own memory. If the key is missing and `wait` or
-    `lease_ttl` is set, one caller in the cluster gets a *fill lease*, the right to compute the value. The other
-    callers wait for that value.
+    Without `stale_ok`, the read is linearizable, even if this node serves it from its own memory. If the key is
+    missing and `wait` or `lease_ttl` is set, one caller in the cluster gets a *fill lease*, the right to compute the
+    value. The other callers wait for that value.
     """
     held = find(call, body)
     if held is not None:

@@ -80,7 +80,7 @@ class NoneGranted(NotGranted, kw_only=True):
 
 
 class Released(Answer, kw_only=True):
-    """The lock was released. It is now free, or the next waiter holds it."""
+    """The hold was released. The lock is now free, or other owners hold it."""
 
 
 class Free(NotDone, kw_only=True):

@@ -53,7 +53,7 @@ class AcquireBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
     period: Annotated[
         NewName | None, Meta(description="a label such as a date; fails if that period is already `done`")
     ] = None
-    slots: Annotated[Slots | None, Meta(description="semaphore capacity; cannot be combined with `mode`")] = None
+    slots: Annotated[Slots | None, Meta(description="semaphore capacity; not with the shared `mode`")] = None
     take: Annotated[Slots, Meta(description="number of `slots` to acquire")] = 1
     value: Annotated[str, Meta(max_length=VALUE_BYTES_MAX, description="text for others, such as an address")] = ""
 
@@ -127,7 +127,7 @@ class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
     client_id: Annotated[Name | None, Meta(description="graph around this owner", extra={"optional": True})] = None
     owner: Name | None = None
     after: str = ""
-    limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="edges to return; default 100, up to 1000")] = 100
+    limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="edges; the last lock may exceed it")] = 100
 
 
 def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:

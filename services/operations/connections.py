@@ -37,7 +37,7 @@ class ConnectionsQuery(Struct, forbid_unknown_fields=True):
 
 
 class CloseBody(Struct, forbid_unknown_fields=True):
-    id: Annotated[int, Meta(ge=1, le=1 << 53, description="from the list of this node's connections")]
+    id: Annotated[int, Meta(ge=1, le=1 << 53, description="an id from the list of this node's connections")]
 
 
 class ShownConnection(Struct):

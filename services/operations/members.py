@@ -30,13 +30,13 @@ operations = Operations()
 class AddMember(Struct, forbid_unknown_fields=True):
     """The server to add. `address` is its client address."""
 
-    id: str
+    id: Annotated[str, Meta(description="the id of the server")]
     address: str
     group: GroupName | None = None
 
 
 class RemoveMember(Struct, forbid_unknown_fields=True):
-    id: str
+    id: Annotated[str, Meta(description="the id of the server")]
     group: GroupName | None = None
 
 

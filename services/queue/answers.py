@@ -13,8 +13,9 @@ from .replicated.results import DeliveryResult, DequeueResult
 
 
 class Enqueued(Answer, kw_only=True):
-    """`msg_id` is a decimal number as a string. If `duplicate` is true, a message with the same `dedup_id` exists:
-    nothing was enqueued, and `msg_id` is the id of that message. `warning` is set if `not_before` is in the past."""
+    """`msg_id` is a decimal number as a string. If `duplicate` is true, a message with the same `dedup_id` was sent:
+    nothing was enqueued, and `msg_id` is the id of that message. `warning` is set if `not_before` is over a minute
+    in the past."""
 
     msg_id: str
     duplicate: bool | UnsetType = UNSET
@@ -22,8 +23,8 @@ class Enqueued(Answer, kw_only=True):
 
 
 class EnqueuedMany(Answer, kw_only=True):
-    """`msg_ids` is in request order. `duplicates` lists the existing messages that matched a `dedup_id`. `warning`
-    is set if a `not_before` is in the past."""
+    """`msg_ids` is in request order. `duplicates` lists the earlier messages that matched a `dedup_id`. `warning`
+    is set if a `not_before` is over a minute in the past."""
 
     msg_ids: list[str]
     duplicates: list[str] | UnsetType = UNSET
@@ -96,7 +97,7 @@ class Acknowledged(Answer, kw_only=True):
 
 class NotCurrent(NotDone, kw_only=True):
     """`stale_receipt`: the receipt belongs to an earlier delivery. `not_in_flight`: the message is unknown or
-    already finished."""
+    not in flight."""
 
     reason: Literal["stale_receipt", "not_in_flight"]
 

@@ -49,7 +49,7 @@ Wait = Annotated[float, Meta(ge=0, le=WAIT_MS_MAX / 1000)]
 Priority = Annotated[int, Meta(ge=0, le=PRIORITY_MAX)]
 MsgId = Annotated[str, Meta(min_length=1, max_length=64)]
 Receipt = Annotated[str, Meta(min_length=1, max_length=64)]
-MessageGroup = Annotated[Name | None, Meta(description="message group; delivered in order, one message at a time")]
+MessageGroup = Annotated[Name | None, Meta(description="delivered in order, by default one message at a time")]
 DedupId = Annotated[Name | None, Meta(description="while this id is reserved, duplicates are not enqueued")]
 Dedup = Annotated[
     Literal["until_done", "window"] | None,

@@ -97,8 +97,8 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "forbidden": ErrorSpec(
         403, "The request is not allowed with this token or from this origin.",
-        "The token's role does not allow the operation, a name is outside the token's `prefixes`, or the host name "
-        "or origin is not allowed.",
+        "The token's role does not allow the operation, a name is outside the token's `prefixes`, the host name "
+        "or origin is not allowed, or partitions are disabled.",
         facts=OutOfBounds,
     ),
     "no_such_route": ErrorSpec(
@@ -200,7 +200,7 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "not_ready": ErrorSpec(
         503, "This node cannot serve all its groups yet. Use another node, or retry later.",
-        "From `/readyz`: this node cannot serve all its groups yet. From a write: some nodes are too old for this "
+        "This node cannot serve all its groups yet. From a write: some nodes are too old for this "
         "feature, so upgrade them first. Not executed.", 1, NotReady,
     ),
     "outcome_unknown": ErrorSpec(

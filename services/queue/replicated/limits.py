@@ -41,7 +41,8 @@ NEARLY_EMPTY_BYTES, NEARLY_EMPTY_DIVISOR = 1 << 20, 64
 LIMITS = (
     Limit(
         "queues_max", 10_000, 1, 100_000,
-        "Number of queues. An empty, unconfigured queue is deleted after a day without use.",
+        "Number of queues. An empty, unconfigured queue is deleted after a day without use, unless it is a "
+        "`dead_letter_queue`.",
     ),
     Limit(
         "disk_bytes_max", 2 << 30, 1 << 20, 1 << 40,
@@ -62,8 +63,8 @@ LIMITS = (
     ),
     Limit(
         "dead_bytes_max", 128 << 20, 0, 1 << 40,
-        "Bytes of all dead letters, at most half of the lowest limit for all messages. Above this limit, the oldest "
-        "are dropped.",
+        "Bytes of all dead letters, at most half of the lowest limit for all messages. Above this limit, the queue "
+        "whose dead letters take the most bytes drops its oldest.",
         "forgets",
     ),
     Limit(

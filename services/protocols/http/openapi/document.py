@@ -25,15 +25,15 @@ from .schemas import Schemas
 PATH = "/openapi.json"
 
 _ABOUT = (
-    "Locks, queues and a cache, replicated by Raft. Every node of a group accepts all its operations. A "
-    'response with `"ok": true` means that a majority of the nodes has the change on disk.\n\n'
-    "`GET /stream` is a WebSocket that accepts each of these operations by its `operationId`."
+    "Locks, queues and a cache, replicated by Raft. Every node of a group accepts all its operations. For a "
+    'replicated write, `"ok": true` means that a majority of the nodes has the change on disk.\n\n'
+    "`GET /stream` is a WebSocket that accepts each of these operations by its `operationId`, except `admin.backup`."
 )
 #: Descriptions of the operation tags, in display order.
 _TAGS = {
     "lock": "Shared and exclusive locks, with ordered waiting, expiry and fencing tokens.",
     "queue": "Queues that deliver each message at least once, until it is acknowledged.",
-    "cache": "A cache that never returns a stale value.",
+    "cache": "A cache that never returns a stale value, unless a read has `stale_ok`.",
     "node": "Health, status and metrics of a node.",
     "admin": "Members, limits and backups.",
 }
