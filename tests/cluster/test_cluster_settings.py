@@ -14,7 +14,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, s
 from mufakat_server.services.tools.launcher.commands.status import status_text
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, down, up
 from mufakat_server.services.tools.launcher.errors import Conflict, UsageError
-from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from mufakat_server.services.tools.launcher.settings import OWN_VARIABLES, SHARED
 from tests.cluster.tools import mufakat
@@ -206,3 +206,17 @@ def test_unusable_home_path_gives_a_short_error(tmp_path):
         assert str(path) in result.output
         assert "MUFAKAT_HOME" in result.output
         assert result.exit_code == exit_code
+
+
+@pytest.mark.parametrize(("mode", "is_kept"), [("docker", True), ("local", False)])
+def test_local_wipe_keeps_the_settings_for_the_volumes_of_an_older_release(surroundings, mode, is_kept):
+    home = surroundings.home
+    home.keep(replace(new_cluster(), record=Record(mode, "combined")))
+    fields = json.loads(home.cluster_path.read_text())
+    del fields["has_volumes"]
+    home.cluster_path.write_text(json.dumps(fields))
+    home.keep(replace(home.cluster(), record=Record("local", "combined")))
+
+    down(surroundings, wipe=True)
+
+    assert home.cluster_path.exists() == is_kept

@@ -226,12 +226,18 @@ def test_down_keeps_the_volumes_and_down_with_wipe_removes_everything(shared_com
     freeze_nodes(surroundings, ["node3"])
     down(surroundings, wipe=False)
     assert things_of_the_project().keys() == {"volume"}
-    up(surroundings, UpOptions())
+    # A wipe of local mode must keep the cluster id, which the volumes need.
+    try:
+        up(surroundings, UpOptions(mode="local"))
+    finally:
+        down(surroundings, wipe=True)
+    up(surroundings, UpOptions(mode="docker"))
     status, answer = ask(port, "/lock/acquire", {**body, "client_id": "ben"})
     assert (status, answer["reason"]) == (200, "locked")
 
     down(surroundings, wipe=True)
     assert things_of_the_project() == {}
+    assert surroundings.home.cluster() is None
 
 
 def things_of_the_project() -> dict[str, int]:

@@ -88,6 +88,8 @@ class Cluster:
     busy_redis_ports: tuple[int, ...] = ()
     #: True if an older release found a busy Redis port. It turned off all of them, and did not store the busy one.
     is_without_redis: bool = False
+    #: True from a start in Docker mode until its volumes are wiped. Local mode cannot ask Docker, which may be off.
+    has_volumes: bool = False
 
     def nodes(self) -> Topology:
         """Returns the topology with the added nodes and the port offset. The cluster must have run before."""
@@ -116,6 +118,7 @@ class _Content(msgspec.Struct):
     added: dict[str, tuple[Node, ...]]
     busy_redis_ports: tuple[int, ...] = ()
     is_without_redis: bool = False
+    has_volumes: bool = False
 
 
 def new_cluster() -> Cluster:
@@ -210,6 +213,7 @@ class Home:
             dict(cluster.added),
             cluster.busy_redis_ports,
             cluster.is_without_redis,
+            cluster.has_volumes,
         )
         text = msgspec.json.format(msgspec.json.encode(content)).decode() + "\n"
         if not self.cluster_path.exists() or self.cluster_path.read_text(encoding="utf-8", errors="replace") != text:
@@ -238,11 +242,14 @@ class Home:
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
                 content.id, content.settings, content.record, self._state(), added,
-                content.busy_redis_ports, content.is_without_redis,
+                content.busy_redis_ports, content.is_without_redis, content.has_volumes,
             )  # fmt: skip
         if cluster.record is not None:
             # Validate the topology name: this call raises KeyError if the name is unknown.
             cluster.nodes()
+            if "has_volumes" not in fields:
+                # Older releases stored only the mode of the last run.
+                cluster = replace(cluster, has_volumes=cluster.record.mode == "docker")
         return cluster
 
     def _state(self) -> str:

@@ -51,7 +51,7 @@ class NodeProcess:
 class Backend(ABC):
     """Manages the nodes of one cluster in its current topology (a named set of nodes, such as `combined`).
 
-    `is_running`, `end_all` and `has_data` also cover nodes of other topologies that the cluster has used before.
+    `is_running`, `end_all` and `has_volumes` also cover nodes of other topologies that the cluster has used before.
     """
 
     #: "local" or "docker".
@@ -91,8 +91,8 @@ class Backend(ABC):
         """Deletes the data of this topology's nodes, which must be stopped. Raises an error if any data remains."""
 
     @abstractmethod
-    def has_data(self) -> bool:
-        """Returns True if any node still has stored data."""
+    def has_volumes(self) -> bool:
+        """Returns True if Docker volumes may still hold data of the cluster."""
 
     @abstractmethod
     def processes(self) -> dict[str, NodeProcess]:

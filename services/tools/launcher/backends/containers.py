@@ -41,7 +41,6 @@ from .docker_engine import (
     revision,
     run_logged,
 )
-from .wiping import holds_anything
 
 #: The compose project name. docker/.env sets the same name for running compose directly.
 PROJECT_DEFAULT = "mufakat"
@@ -231,9 +230,8 @@ class DockerBackend(Backend):
         others = [prefix for other in TOPOLOGIES if other != self.topology.name and (prefix := volume_prefix(other))]
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
-    def has_data(self) -> bool:
-        # Also count the data of local processes: both modes share one cluster id, which that data still needs.
-        return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
+    def has_volumes(self) -> bool:
+        return bool(self._volumes())
 
     def _volumes(self) -> list[str]:
         """Returns the node volumes of all topologies."""

@@ -29,10 +29,10 @@ from ..printing import echo
 from ..processes import Process, end_all, holder, is_frozen, kill_all, spawn
 from ..redis_ports import REDIS_VARIABLE, redis_environ, redis_port
 from ..settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
-from ..topology import TOPOLOGIES, Node
+from ..topology import Node
 from .backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
 from .stop_script import ensure_stop_script
-from .wiping import holds_anything, wipe_nodes
+from .wiping import wipe_nodes
 
 #: The command that starts a node. `-P` prevents imports from the working directory.
 SERVE_COMMAND = (sys.executable, "-P", "-m", "mufakat_server.services.cli", "serve")
@@ -258,8 +258,8 @@ class LocalBackend(Backend):
     def wipe(self) -> None:
         wipe_nodes(self._home.root / self.topology.name)
 
-    def has_data(self) -> bool:
-        return any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
+    def has_volumes(self) -> bool:
+        return self.cluster.has_volumes
 
     def _holder(self, node: Node) -> Process | None:
         if node not in self.topology.nodes and not node.data_dir:

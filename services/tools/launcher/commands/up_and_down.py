@@ -17,7 +17,7 @@ from ..backends.backend import Backend
 from ..backends.containers import DockerBackend
 from ..backends.docker_engine import Engine, ImageNotBuilt, detect_engine
 from ..backends.local import SERVE_COMMAND, LocalBackend
-from ..backends.wiping import wipe_nodes
+from ..backends.wiping import holds_anything, wipe_nodes
 from ..errors import ClusterError, Conflict
 from ..home import DOWN, STARTING, UP, Cluster, Home, Record, new_cluster
 from ..inspection.cluster_view import cluster_view_of
@@ -183,7 +183,7 @@ def _prepared(context: LauncherContext, cluster: Cluster, options: UpOptions, mo
     If the image build fails for a new cluster and `--mode` was not given, falls back to local mode.
     """
     record = options.record(cluster.record, mode, stored=context.home.stored_topology())
-    wanted = replace(cluster, record=record, state=STARTING)
+    wanted = replace(cluster, record=record, state=STARTING, has_volumes=cluster.has_volumes or mode == "docker")
     backend = context.backend(wanted)
     for name in backend.end_leftovers():
         echo(f"{name} was still running and was stopped.")
@@ -361,10 +361,12 @@ def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
 
 
 def _forget(home: Home, cluster: Cluster, backend: Backend) -> None:
-    """Deletes the description of a wiped cluster, unless another topology still has data."""
+    """Deletes the description of a wiped cluster, unless another topology or mode still has data."""
     if restores_into(home.root, backend.topology.name):
         remove_journal(home.root)
-    if backend.has_data():
-        home.keep(replace(cluster, state=DOWN).with_added_here(()))
+    has_volumes = backend.has_volumes()
+    if has_volumes or any(holds_anything(home.root / name) for name in TOPOLOGIES):
+        home.keep(replace(cluster, state=DOWN, has_volumes=has_volumes).with_added_here(()))
+        echo("The settings and tokens are kept for the data of another topology or mode.")
     else:
         home.forget()
