@@ -8,8 +8,9 @@ import redis
 from playwright.sync_api import expect
 
 from tests.browser.tools import LARGE, SCREENS, SCRIPT, give_role, press, reject
-from tests.cluster.tools import ask
+from tests.cluster.tools import ask, running_cluster
 from tests.redis_clients.work import redis_ports
+from tests.tls import Authority, environ_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -256,3 +257,15 @@ def test_page_offers_only_the_actions_that_the_role_allows(page, role, offered):
 
     found = set(page.locator("section.details").get_by_role("button").all_inner_texts())
     assert found - {"Close", "Next page", "▸"} == offered
+
+
+def test_snippets_use_https_if_the_nodes_have_tls(page, browser, tmp_path):
+    page.goto("/#/try")
+    expect(page.get_by_text(re.compile(r"http://\S+/lock/acquire"))).to_be_visible()
+
+    environ = environ_of(Authority(tmp_path / "certs").issue("127.0.0.1", "localhost"))
+    with running_cluster(tmp_path / "home", environ) as cluster, browser.new_context(ignore_https_errors=True) as tls:
+        secure = tls.new_page()
+        secure.goto(f"https://127.0.0.1:{cluster.port('node1')}/#/try")
+
+        expect(secure.get_by_text(re.compile(r"https://\S+/lock/acquire"))).to_be_visible()

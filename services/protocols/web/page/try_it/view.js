@@ -176,5 +176,7 @@ function bodyOf(fields, typed) {
 
 function addressOf(site, { group }) {
   const address = group && site.greeting.site[group]?.[0];
-  return address ? `http://${address}` : site.address;
+  // The page's own scheme may be that of a proxy.
+  const hasTls = [...site.nodes.values()].some(({ status }) => status?.certificates?.clients !== undefined);
+  return address ? `${hasTls ? "https" : "http"}://${address}` : site.address;
 }
