@@ -63,10 +63,8 @@ PARTS: dict[str, Sequence[Command]] = {
         module("tests.simulation --payloads --seed 2 --seeds 199"),
         module("tests.services.protocols.redis.lua_fuzz --seed 500 --scripts 20000"),
     ],
-    "cache-seeds": [
-        module("tests.simulation --transactions --seed 6 --seeds 495"),
-        module("tests.simulation --mixed --seed 6 --seeds 495"),
-    ],
+    "cache-seeds": [module("tests.simulation --transactions --seed 6 --seeds 495")],
+    "mixed-seeds": [module("tests.simulation --mixed --seed 6 --seeds 495")],
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "docker": [make("test-docker")],
     "kubernetes": [make("test-kubernetes ONLY=test_changes")],
