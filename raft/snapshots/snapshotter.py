@@ -362,7 +362,8 @@ async def _free(old: OldState, wait_seconds: float) -> bool:
         await asyncio.sleep(READERS_POLL_SECONDS)
         wait_seconds -= READERS_POLL_SECONDS
         # A dead reference cycle looks like a reader. The traceback of a failed request is one, and Python may not
-        # collect it for days. A collection blocks the event loop, so it is the last resort.
+        # collect it for days. A collection blocks the event loop, so it is the last resort. The simulator disables
+        # the collector to stay deterministic.
         if wait_seconds <= 0 and gc.isenabled() and old.is_in_use():
             gc.collect()
     async for _ in in_slices(old.free()):

@@ -40,7 +40,7 @@ def show_command(as_json: bool) -> None:
 @config_group.command("set")
 @click.argument("assignment", nargs=-1, required=True, metavar="VARIABLE=VALUE...")
 def set_command(assignment: tuple[str, ...]) -> None:
-    """Change settings. `mufakat restart` applies them to a running cluster.
+    """Change settings. `mufakat restart` applies most of them to a running cluster.
 
     Give VARIABLE=VALUE, or VARIABLE alone to take the value from the environment, which keeps secrets out of the
     process list. An empty value restores the default.
@@ -61,7 +61,8 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
     """Create a private certificate authority (CA) and a TLS certificate for each node.
 
     NODE is a node id, optionally with the node's host names and addresses: node1=10.0.0.1,db1.example.org. The
-    default is all nodes that `mufakat up` can start. To renew the certificates, repeat all arguments.
+    default is the initial nodes of `mufakat up` and those added so far. An existing CA is reused. To renew the
+    certificates, repeat all arguments.
     """
     try:
         from mufakat_server.services.tools.launcher.commands.certificates import make_certificates
