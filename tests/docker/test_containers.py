@@ -226,6 +226,8 @@ def test_down_keeps_the_volumes_and_down_with_wipe_removes_everything(shared_com
     freeze_nodes(surroundings, ["node3"])
     down(surroundings, wipe=False)
     assert things_of_the_project().keys() == {"volume"}
+    assert up(surroundings, UpOptions()).mode == "docker"
+    down(surroundings, wipe=False)
     # A wipe of local mode must keep the cluster id, which the volumes need.
     try:
         up(surroundings, UpOptions(mode="local"))
