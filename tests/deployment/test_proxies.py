@@ -40,7 +40,11 @@ def with_nodes(test: Any) -> Any:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    settings = {"MUFAKAT_AUTH_TOKENS": f"admin:change-this-too,client:{TOKEN}"}
+    settings = {
+        "MUFAKAT_AUTH_TOKENS": f"admin:change-this-too,client:{TOKEN}",
+        # Repeated freezes raise the election timeout, so one test would lengthen the pauses of the next.
+        "MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS": "1000",
+    }
     with running_cluster(tmp_path_factory.mktemp("home"), settings) as running:
         for port in running.ports():
             wait_raised(port, AUTHORIZED)
