@@ -51,6 +51,9 @@ def test_five_pods_keep_their_size_and_get_no_empty_majority(apps):
     apps.lose_volumes(*pods)
 
     def all_wait():
+        # A timeout alone would not show this cause.
+        for pod in pods:
+            assert "founded a new group" not in apps.kubectl("logs", pod, code=None)
         return apps.mufakat("mufakat-4", "status", code=None).count("has no leader that could admit it") == 9
 
     wait_for(all_wait, "the three empty pods respond, and wait in all groups")
