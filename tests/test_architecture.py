@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.released import RELEASES
+
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parent.parent
@@ -493,7 +495,7 @@ def test_no_constant_is_raised():
 
 def test_only_compat_names_releases_by_commit():
     """Other modules must name the missing feature, because a hash tells the reader nothing."""
-    hashes = re.compile("fc3f489|a6f0564|34a1b20|b5d9ecf4|8ce8e026")
+    hashes = re.compile("|".join(RELEASES))
     naming = [name for name, path in all_modules().items() if hashes.search(path.read_text("utf-8"))]
 
     assert naming

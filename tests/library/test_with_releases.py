@@ -75,6 +75,7 @@ def test_new_library_works_with_released_nodes(release, tmp_path):
     command = COMMAND if (old / "mufakat_server").exists() else ("python", "-m", "services.cli")
     with Process(old, *command, "serve", environ=environ):
         wait_until(lambda: is_ready(port))
-        assert call(port, "/cache/renew", {})[0] == 404
+        # This shows that the node runs the checkout. The route exists from 0.2.0 on.
+        assert (call(port, "/cache/renew", {})[0] == 404) == (release in since("a6f0564", through="8ce8e026"))
 
         assert not run_program(f"http://127.0.0.1:{port}", "key").is_relative_to(old)

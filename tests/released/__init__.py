@@ -1,10 +1,11 @@
 """Tests that the programs and the data of each release keep working."""
 
-RELEASES = ("fc3f489", "a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026")
+#: Commits, because a clone may lack the tags. `8ea5b5b5` is 0.2.0.
+RELEASES = ("fc3f489", "a6f0564", "34a1b20", "b5d9ecf4", "8ce8e026", "8ea5b5b5")
 #: `make test` opens only the data of this release.
 NEWEST = RELEASES[-1]
 
 
-def since(release: str) -> tuple[str, ...]:
-    """Returns this release and all later ones."""
-    return RELEASES[RELEASES.index(release) :]
+def since(release: str, *, through: str = NEWEST) -> tuple[str, ...]:
+    """Returns a range of releases that includes both ends."""
+    return RELEASES[RELEASES.index(release) : RELEASES.index(through) + 1]

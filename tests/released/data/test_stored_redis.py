@@ -7,6 +7,7 @@ import pytest
 
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World, open_world
+from tests.released import since
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
 from tests.released.data.store import VARIANTS
 
@@ -28,7 +29,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
         assert world.failures == []
 
 
-@archives_of("b5d9ecf4", "8ce8e026")
+@archives_of(*since("b5d9ecf4"))
 def test_writes_find_the_stored_elements(world: World) -> None:
     expected = {
         "HINCRBY large:hash f599 1": 600,
@@ -47,7 +48,7 @@ def test_writes_find_the_stored_elements(world: World) -> None:
     assert expected == dict(zip(expected, redis_replies(world, expected), strict=True))
 
 
-@archives_of("8ce8e026")
+@archives_of(*since("8ce8e026"))
 def test_stored_key_tags_and_field_expiries_still_work(world: World) -> None:
     expected = {
         "SET source:extended 1": "OK",
@@ -69,7 +70,7 @@ def test_pinned_keys_are_still_not_evicted(world: World) -> None:
     assert [[None, None, "owner", "1"], 3] == redis_replies(world, ["MGET string code lock jobs:id", "HLEN hash"])
 
 
-@archives_of("b5d9ecf4", "8ce8e026")
+@archives_of(*since("b5d9ecf4"))
 def test_subscribers_of_the_killed_nodes_are_removed(world: World) -> None:
     def tables() -> list[object]:
         return [node.context.nodes["cache"].machine.inner.store.subscriptions.tables for node in world.nodes.values()]

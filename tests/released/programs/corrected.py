@@ -57,12 +57,12 @@ CORRECTED: dict[str, str] = {
     ),
     **{
         f'{release}: .mufakat.{name}.lease was "keyword-only = 30.0"': _RENEWED
-        for release in since("a6f0564")
+        for release in since("a6f0564", through="8ce8e026")
         for name in ("Cache.cached", "Cache.get_or_set", "sync.Cache.cached", "sync.Cache.get_or_set")
     },
     **{
         f'{release}: .serve.--election-timeout-min-ms was "400", and is "600"': _HELP_ONLY
-        for release in since("fc3f489")
+        for release in since("fc3f489", through="8ce8e026")
     },
     '34a1b20.redis_protocol: LPUSH list 1:  was "-ERR", and is ":1"': _SUPPORTED,
     '34a1b20.redis_protocol: HSET hash a 1:  was "-ERR", and is ":1"': _SUPPORTED,

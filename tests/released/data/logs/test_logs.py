@@ -20,12 +20,14 @@ from tests.tiers import long_unless
 
 RELEASES = since("a6f0564")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
-#: begins with version 0. `scripted` has rare and large cases. `version 9` has a case for each rule of that version.
+#: begins with version 0. `scripted` has rare and large cases. `version N` has a case for each rule of that version.
 LOGS = [
     ("a6f0564", "rising"), ("a6f0564", "scripted"),
     ("34a1b20", "rising"), ("34a1b20", "scripted"), ("34a1b20", "earliest"),
     ("b5d9ecf4", "rising"), ("b5d9ecf4", "scripted"), ("b5d9ecf4", "earliest"),
     ("8ce8e026", "rising"), ("8ce8e026", "scripted"), ("8ce8e026", "earliest"), ("8ce8e026", "version 9"),
+    ("8ea5b5b5", "rising"), ("8ea5b5b5", "scripted"), ("8ea5b5b5", "earliest"), ("8ea5b5b5", "version 9"),
+    ("8ea5b5b5", "version 14"),
 ]  # fmt: skip
 #: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
@@ -41,6 +43,7 @@ OUTCOMES = {
     },
     ("b5d9ecf4", "lock"): {"drop_waiters more"},
     ("8ce8e026", "lock"): {"set_limits idempotency_key_reused"},
+    ("8ea5b5b5", "lock"): {"acquire outdated_key"},
     ("a6f0564", "queue"): {
         "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
         "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
@@ -58,6 +61,7 @@ OUTCOMES = {
         "start_sweep sweep_id", "start_sweep replayed", "start_sweep in_flight", "start_sweep limit",
         "start_sweep changed", "start_sweep moved", "start_sweep deleted", "continue_sweep ok",
     },
+    ("8ea5b5b5", "queue"): {"cancel outdated_key", "extend message_cancelled", "report_disk ok"},
     ("a6f0564", "cache"): {
         "put version_mismatch", "put lease_lost", "put replayed", "mput ok", "fill hit", "fill lease", "fill filling",
         "fill replayed", "fill quota", "incr not_an_integer", "incr out_of_range", "invalidate invalidated",
@@ -70,6 +74,7 @@ OUTCOMES = {
         "invalidate overloaded", "put quota", "mput quota", "piece overloaded", "joined ok", "joined overloaded",
         "joined replayed", "clocks ok", "eviction policy", "key_events ok",
     },
+    ("8ea5b5b5", "cache"): {"delete outdated_key", "renew_leases ok", "renew_leases replayed"},
 }  # fmt: skip
 
 each_group = pytest.mark.parametrize("group", SERVICES)
@@ -217,6 +222,6 @@ def test_the_logs_use_every_command_field_and_version_of_the_release(release: st
 def test_the_logs_contain_waits_rejections_and_retries(release: str, group: str) -> None:
     """A log in which every command fails would detect no regression."""
     recording = recording_of(release, group)
-    expected = set().union(*(OUTCOMES[each, group] for each in RELEASES[: RELEASES.index(release) + 1]))
+    expected = set().union(*(OUTCOMES[each, group] for each in since("a6f0564", through=release)))
 
     assert set() == expected - {outcome for log in recording.logs for outcome in outcomes(log, recording.fields)}

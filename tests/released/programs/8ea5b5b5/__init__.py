@@ -1,4 +1,4 @@
-"""Programs that use the features added after `8ce8e026`."""
+"""Programs written against 0.2.0. They use the features that this release added."""
 
 #: The programs that need a real cluster share one cluster and run in this order.
 PROGRAMS = ("services", "nodes", "library", "plain", "redis_protocol", "settings", "commands", "operator")
