@@ -17,7 +17,7 @@ class NodeConfig:
     voters: tuple[NodeId, ...]
     #: The client address (`host:port`) of each node, from the settings.
     addresses: Mapping[NodeId, str] = field(default_factory=dict)
-    #: True if this node, as the leader, replaces a member that returns with an empty disk (`raft.joining`).
+    #: True if this node, as the leader, replaces a member that returns with an empty disk (`raft.admission`).
     replaces_empty: bool = False
     #: Maximum time that a request waits for a known leader.
     leader_wait_ms: int = 1500

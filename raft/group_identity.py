@@ -7,13 +7,11 @@ A group gets an identity (`life` in the code) when it is created, and a new iden
 The parts are the kind (`g` for a new group, `r` for a restore), the creation time in microseconds since 1970, and
 random digits, all in hexadecimal. In an `r` identity, the last eight digits are the checksum of the backup.
 
-A backup can be restored twice, and disks from both restores can end up in one cluster. Their logs have a common
-prefix, followed by different entries with the same index and term. This breaks Raft's Log Matching property. So a
-node ignores the requests and replies of a peer with a different identity (`raft.transport.identity`).
+The logs of two groups can have different entries with the same index and term. This breaks Raft's Log Matching
+property. So a node ignores a peer with a different identity (`raft.admission.trust`).
 
-The first leader of a new group assigns the identity in a configuration entry. Until a node has committed that
-entry, its identity is unknown. An unknown identity matches every `g` identity. It never matches an `r` identity,
-because a node with restored data always knows its identity. A node with an empty log matches every identity.
+A new group has its identity in its first entry (`raft.core.founding`), and the last eight digits are `00000001`.
+Releases up to 0.2.0 assigned a random identity only when all members were connected, so their data may have none.
 """
 
 import re
@@ -24,19 +22,28 @@ from random import Random
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from .core.standing import FOUNDED_SUFFIX, is_founded
+
 #: The first letter of an identity: assigned by the group's leader, or created by a restore.
 _GIVEN, _RESTORED = "g", "r"
 #: The identity of a node with an empty log. It matches every identity.
 ANY_LIFE = "*"
-#: The data records no identity, or the group has not committed an identity yet.
+#: Precedes the identity of a draft, which is a log whose first entry may still be replaced.
+DRAFT_PREFIX = "?"
+#: The data is from an older release, and no identity of it is known to be committed.
 UNKNOWN_LIFE = ""
 
 _FORM = re.compile(r"[gr][0-9a-f]{14}-[0-9a-f]{12}", re.ASCII)
 _TIME = slice(1, 15)
 
 
+def founded_life(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
+    """Returns a new, unique identity for the first entry of a group."""
+    return f"{_GIVEN}{wall_us():014x}-{random.randbytes(2).hex()}{FOUNDED_SUFFIX}"
+
+
 def given_life(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
-    """Returns a new, unique identity for a group that has no identity yet."""
+    """Returns a new, unique identity for a group that an older release created without one."""
     return f"{_GIVEN}{wall_us():014x}-{random.randbytes(6).hex()}"
 
 
@@ -66,10 +73,10 @@ def made_us(life: str) -> int:
 
 
 def may_be_the_same(one: str, other: str) -> bool:
-    """Returns True if data with these two identities can belong to the same group."""
-    if one == other or ANY_LIFE in (one, other):
+    """Returns False if these identities prove that the data belongs to two groups. True is no proof of one group."""
+    if one == other or any(life.startswith((ANY_LIFE, DRAFT_PREFIX)) for life in (one, other)):
         return True
-    return UNKNOWN_LIFE in (one, other) and not is_restored(one) and not is_restored(other)
+    return UNKNOWN_LIFE in (one, other) and not any(is_restored(life) or is_founded(life) for life in (one, other))
 
 
 def described_life(life: str) -> str:

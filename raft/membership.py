@@ -22,7 +22,7 @@ from .core.membership import changed, with_member_details
 from .core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
 from .errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
 from .leadership import Transferring, hand_over
-from .peer_messages import MemberChange, MemberChangeReply, Transport
+from .peer_messages import ADD, BIND, REMOVE, MemberChange, MemberChangeReply, Transport
 from .versions import Versions
 
 #: Time limit for a change, including the leadership transfer if the leader is removed.
@@ -31,11 +31,6 @@ CHANGE_SECONDS_MAX = 8.0
 HANDOVER_SECONDS_MAX = 1.0
 #: Polling interval while a change waits to be proposed or committed.
 POLL_SECONDS = 0.01
-
-ADD = "add"
-REMOVE = "remove"
-#: Records a member's address and the id of its data directory. The member cannot rejoin with another directory.
-BIND = "bind"
 
 logger = get_logger("raft.membership")
 
@@ -118,7 +113,7 @@ class Membership:
             if core.state.role is not Role.LEADER:
                 return MemberChangeReply("elsewhere")
             try:
-                wanted = _after(core.configuration, change, life, node.config.addresses)
+                wanted = configuration_after(core.configuration, change, life, node.config.addresses)
                 if change.action == BIND:
                     node.versions.check(change.member, known)
                 if wanted == core.configuration:
@@ -173,7 +168,7 @@ class Membership:
         return asyncio.get_running_loop().time()
 
 
-def _after(
+def configuration_after(
     current: Configuration, change: MemberChange, life: str, addresses: Mapping[NodeId, str]
 ) -> Configuration:
     """Returns the configuration after the change, or raises ConfigurationRefused if it is not possible. `addresses`

@@ -17,16 +17,17 @@ from typing import Any, Self
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from .admission.trust import reported_life
 from .alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
 from .config import NodeConfig
 from .core import leases
 from .core.messages import AppendEntriesReply, InstallSnapshot, Message
 from .core.ready import Persist
+from .core.standing import Standing
 from .core.types import Configuration, Index, NodeId, Role, Term
 from .disk import DiskQueue
 from .driver import Driver
 from .errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
-from .group_identity import ANY_LIFE, UNKNOWN_LIFE
 from .hooks import ServiceHooks, Timing
 from .leadership import hand_over, transfer
 from .membership import Membership
@@ -74,9 +75,7 @@ class RaftNode(Driver[StateMachineT]):
         attach: creates the service's local parts. The constructor calls it last, with the node.
         on_fatal: called once with an error that must end the process, such as a storage error or a bug.
         admitted: False if the disk is empty. The node then takes no part in Raft until `admit` is called.
-        incarnation: the random id of the data directory, by which the group detects a wiped disk. "" disables this.
-        life: the *group identity* from the data directory, if any. It is a unique id of the group's log, which
-            changes when a backup is restored.
+        standing: what the data directory stores about itself. Without it, the group detects no wiped disk.
     """
 
     #: True once the state machine contains everything that the group had committed when this node started.
@@ -98,12 +97,12 @@ class RaftNode(Driver[StateMachineT]):
         attach: Callable[[Self], ServiceHooks],
         on_fatal: Callable[[BaseException], None],
         admitted: bool = True,
-        incarnation: str = "",
-        life: str = UNKNOWN_LIFE,
+        standing: Standing | None = None,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
         check_limits(config.core)
-        super().__init__(recovered_core(config, recovered, clock_ms(), random), machine, timing, clock_ms, random)
+        core = recovered_core(config, recovered, standing, clock_ms(), random)
+        super().__init__(core, machine, timing, clock_ms, random)
         self.config = config
         self.group = config.group
         self.deadlines.limit_ms = config.request_timeout_limit_ms
@@ -122,9 +121,6 @@ class RaftNode(Driver[StateMachineT]):
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
         self.admitted = admitted
-        self.incarnation = incarnation
-        #: The group identity. The snapshot's value takes precedence over `life`. Never changes once known.
-        self._life = self.core.log.snapshot.configuration.life or life
         #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
         self.not_ready_reason = ""
         self._configuration = self.core.configuration
@@ -283,13 +279,12 @@ class RaftNode(Driver[StateMachineT]):
 
     @property
     def life(self) -> str:
-        """The committed group identity of this node's data, or `ANY_LIFE` if the log is empty."""
-        if not self._life:
-            log = self.core.log
-            self._life = self.core.configurations.at(log.commit_index).life
-            if not self._life and log.last_index == 0:
-                return ANY_LIFE
-        return self._life
+        """The group identity of this node's data, as its peers see it (`raft.group_identity`)."""
+        return self.core.standing.life or reported_life(self.core)
+
+    @property
+    def incarnation(self) -> str:
+        return self.core.standing.incarnation
 
     def connected_peers(self) -> tuple[NodeId, ...]:
         peers = (peer for peer in self.core.configuration.members if peer != self.id)

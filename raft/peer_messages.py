@@ -96,6 +96,13 @@ class SnapshotChunkReply:
     left_bytes: int = 0
 
 
+#: The values of `MemberChange.action`.
+ADD = "add"
+REMOVE = "remove"
+#: Records a member's address and the id of its data directory. The member cannot rejoin with another directory.
+BIND = "bind"
+
+
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A request to add or remove `member`, or to record the id of its data directory (see `raft.membership`)."""
 

@@ -27,6 +27,7 @@ from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Tasks, measure_loop_lag
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.admission.applicant import JoinSettings
 from mufakat_server.raft.alarm import unnoticed_jump_ms
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
@@ -37,7 +38,7 @@ from mufakat_server.raft.joining import Joining, is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, save_cluster_id
-from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
+from mufakat_server.raft.storage.incarnation import load_standing
 from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
@@ -200,12 +201,12 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     settings = context.settings
     tasks = app[TASKS] = Tasks()
     nodes = GroupNodes(context.damaged)
-    incarnations: dict[str, str] = {}
     context.cluster = await _cluster(context)
-    peers = _peers(context, nodes, incarnations, tasks.fail)
+    peers = _peers(context, nodes, tasks.fail)
     for group in settings.groups:
         try:
-            nodes[group], incarnations[group] = await _open_node(context, group, peers, tasks.fail)
+            nodes[group] = await _open_node(context, group, peers, tasks.fail)
+            peers.identity.incarnations[group] = nodes[group].incarnation
         except DAMAGE_ERRORS as error:
             directory = Path(settings.data_dir) / group
             damage = DamagedGroup.of(group, context.node_id, directory, error, files=context.environment.files)
@@ -233,7 +234,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     admission_client = JoinClient(peers.identity, peers.tls, peers.partition)
     for group, node in nodes.items():
         node.start()
-        admission = _admission(context, node, incarnations[group], admission_client, peers)
+        admission = _admission(context, node, admission_client, peers)
         tasks.start(f"admission to {group}", admission.run())
         tasks.start(f"version of {group}", raise_versions(node))
         tasks.start(f"leader of {group}", watch_leaderless(node))
@@ -299,16 +300,14 @@ async def _save_cluster_id(context: NodeContext) -> None:
         context.shared_cluster_id = await asyncio.to_thread(share_cluster_id, Path(path), context.cluster.id)
 
 
-def _peers(
-    context: NodeContext, nodes: Mapping[str, Replica], incarnations: Mapping[str, str], on_fatal: OnFatal
-) -> Peers:
+def _peers(context: NodeContext, nodes: Mapping[str, Replica], on_fatal: OnFatal) -> Peers:
     settings = context.settings
     peers = Peers(
         Identity(
             settings.node_id,
             settings.address_of(settings.node_id),
             settings.cluster_secret,
-            incarnations,
+            incarnations={},
             lives=lambda: {group: node.life for group, node in nodes.items()},
             cluster=context.cluster,
             known=KNOWN,
@@ -328,30 +327,33 @@ def _peers(
     return peers
 
 
-def _admission(
-    context: NodeContext, node: Replica, incarnation: str, client: JoinClient, peers: Peers
-) -> Joining:
+def _admission(context: NodeContext, node: Replica, client: JoinClient, peers: Peers) -> Joining:
     settings, environment = context.settings, context.environment
+    directory = Path(settings.data_dir) / node.group
     return Joining(
         node,
-        incarnation=incarnation,
-        address=settings.address_of(settings.node_id),
-        founders={node_id: settings.address_of(node_id) for node_id in settings.cluster},
-        added=settings.added_addresses,
-        joins=settings.join,
-        bootstrap=settings.bootstrap,
-        joins_itself=settings.join_as is not None or settings.replace_empty,
+        JoinSettings(
+            address=settings.address_of(settings.node_id),
+            founders={node_id: settings.address_of(node_id) for node_id in settings.cluster},
+            added=settings.added_addresses,
+            joins=settings.join,
+            bootstrap=settings.bootstrap,
+            joins_itself=settings.join_as is not None or settings.replace_empty,
+        ),
+        directory=directory,
+        members_file=Path(f"{settings.cluster_id_file}.{node.group}") if context.shared_cluster_id else None,
+        files=environment.files,
         ask=partial(client.ask, node.group),
         knows_lives=peers.knows_lives,
-        save_life=partial(save_life, Path(settings.data_dir) / node.group, files=environment.files),
-        begin_version0=partial(begin_version0, node, Path(settings.data_dir) / node.group, environment.files),
+        announce=partial(peers.announce, node.group),
+        begin_version0=partial(begin_version0, node, directory, environment.files),
         wall_us=environment.wall_us,
         random=environment.random,
     )
 
 
-async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[Replica, str]:
-    """Reads a group's log. Returns the Raft node and the incarnation (a unique id of the group's directory).
+async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> Replica:
+    """Reads a group's log, and returns its Raft node.
 
     The node rebuilds its state machine from the snapshot and the log only after it starts.
 
@@ -370,8 +372,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
     try:
         begins = beginning_of(directory, recovered.snapshot, fresh=recovered.fresh, files=files)
         machine = SERVICES[group].replicated(begins, KNOWN)
-        incarnation = take_incarnation(directory, fresh=recovered.fresh, files=files, random=random)
-        life = load_life(directory, fresh=recovered.fresh, files=files)
+        standing = load_standing(directory, recovered, files=files, random=random)
         if recovered.snapshot is not None:
             await loop.run_in_executor(None, lambda: check_snapshot(recovered.chunks(), KNOWN))
         check_entries(recovered.entries, KNOWN)
@@ -401,11 +402,10 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
         attach=partial(SERVICES[group].attach, context),
         on_fatal=on_fatal,
         admitted=not is_empty(recovered),
-        incarnation=incarnation,
-        life=life,
+        standing=standing,
         random=random,
     )
-    return node, incarnation
+    return node
 
 
 def _timing(context: NodeContext, group: str) -> Timing:

@@ -41,8 +41,10 @@ class Progress:
         "commit_sent",
         "commit_wanted",
         "inflight_bytes",
+        "is_reverted",
         "loss_check_due_ms",
         "match_index",
+        "matched_sequence",
         "next_index",
         "notify_until_ms",
         "probe_sent",
@@ -61,6 +63,10 @@ class Progress:
         self.state = ProgressState.PROBE
         #: Highest index known to match and to be durable on the peer (paper: matchIndex).
         self.match_index: Index = 0
+        #: The last sequence number that the leader had used when `match_index` advanced.
+        self.matched_sequence = acked_sequence
+        #: True if the peer has lost entries that it acknowledged. It then gets only heartbeats, and does not count.
+        self.is_reverted = False
         #: Highest index that the peer may have. The lag metric uses it until `match_index` is known.
         self.assumed_index: Index = next_index - 1
         #: Next index to send (paper: nextIndex); always above `match_index`.
@@ -173,6 +179,16 @@ class Progress:
         elif self.state is ProgressState.SNAPSHOT and self.match_index >= self.snapshot_index:
             self.become_probe()
         return news
+
+    def maybe_mark_reverted(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
+        """Returns True if this rejection proves that the peer has lost an entry that it acknowledged. The request
+        must have been sent after that acknowledgement arrived. Otherwise the rejection may only be late."""
+        if sequence <= self.matched_sequence or not 0 < rejected_index <= self.match_index:
+            return False
+        self.match_index, self.assumed_index, self.is_reverted = 0, meet_index, True
+        self.become_probe()
+        self.probe_sent = True
+        return True
 
     def on_rejection(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
         """Handles a failed consistency check. `meet_index` is the best guess for the last matching index. Returns

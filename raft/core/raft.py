@@ -16,6 +16,7 @@ from . import (
     catching_up,
     cluster_time,
     election,
+    founding,
     leases,
     messages,
     reads,
@@ -26,6 +27,7 @@ from . import (
 )
 from .errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
 from .lease_duration import LeaseDuration
+from .membership import encode_configuration
 from .messages import Message
 from .progress import ProgressState
 from .ready import EMPTY_READY, CoreStatus, Persist, Ready
@@ -94,7 +96,7 @@ class RaftCore(Server):
 
     def open_term(self, command: bytes | None) -> None:
         """Leader with `opens_late`: starts to serve clients. `command` precedes all their commands and reads."""
-        assert self.opening_index == NOT_OPEN
+        assert self.opening_index == NOT_OPEN and not founding.is_draft(self)
         self.opening_index = self.append_own(EntryKind.COMMAND, (command,)) if command else self.term_start_index
 
     def hurry_commit(self, peer: NodeId) -> None:
@@ -359,15 +361,18 @@ class RaftCore(Server):
         cluster_time.begin(self)
         self.last_sequence = max(self.last_sequence, messages.sequence_before(self.state.term))
         self.progress = {
-            peer: self.new_progress(self.now_ms) for peer in self.configuration.members if peer != self.id
+            peer: self.new_progress(peer, self.now_ms) for peer in self.configuration.members if peer != self.id
         }
         self.uncommitted_bytes = self.log.data_bytes(self.log.commit_index, self.log.last_index)
         self.term_start_index = self.log.last_index + 1
-        self.opening_index = NOT_OPEN if self.opens_late else self.term_start_index
         self.heartbeat_deadline_ms = self.now_ms + self.config.heartbeat_ms
         self.leases.on_elected(self.now_ms, leases.longest_ms(self))
         self.lease_duration = LeaseDuration(self.config)
-        self.append_own(EntryKind.NOOP, (b"",))
+        if first := founding.first_configuration(self):
+            self.append_own(EntryKind.CONFIGURATION, (encode_configuration(first),))
+        else:
+            self.append_own(EntryKind.NOOP, (b"",))
+        self.opening_index = NOT_OPEN if self.opens_late or founding.is_draft(self) else self.term_start_index
 
     def append_own(self, kind: EntryKind, datas: Sequence[bytes]) -> Index:
         """Leader: appends entries with the current term and cluster time, and returns the first index."""
@@ -415,7 +420,10 @@ class RaftCore(Server):
         if state.role is Role.LEADER or (state.leader and state.leader != message.sender):
             self.rejected_messages += 1
             return False
-        if state.role is not Role.FOLLOWER or state.leader != message.sender:
+        is_new = state.role is not Role.FOLLOWER or state.leader != message.sender
+        if (is_new or not self.standing.life) and not founding.prepare_to_follow(self, message.sender, message.term):
+            return False
+        if is_new:
             self.become_follower(state.term, message.sender)
         election.on_leader_contact(self)
         return True

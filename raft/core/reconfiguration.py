@@ -63,10 +63,10 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
         if peer == raft.id:
             continue
         known = progress.get(peer)
-        if known is None or before.get(peer) != after.get(peer):
+        if known is None or before.get(peer) != after.get(peer) or entries[0].index == 1:
             # The peer is new, or its id now refers to another data directory. Assume nothing about its log.
             contact_ms = raft.now_ms if known is None else known.acked_sent_ms
-            known = raft.new_progress(contact_ms)
+            known = raft.new_progress(peer, contact_ms)
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
     # The acks received so far may already be a quorum of the new voters. Recheck the pending reads now, because
@@ -86,7 +86,10 @@ def _record_membership_change(raft: Server, entries: Sequence[Entry]) -> None:
 
 
 def on_committed(raft: Server) -> None:
-    """Leader: prepares to step down once its own removal is committed (thesis 4.2.2)."""
+    """Leader: serves clients once the group's identity is committed, and prepares to step down once its own removal
+    is committed (thesis 4.2.2)."""
+    if not raft.opens_late:
+        raft.opening_index = raft.term_start_index
     if raft.configurations.latest_index <= raft.log.commit_index and not raft.is_voter:
         raft.retiring = True
 

@@ -245,7 +245,7 @@ def _reply(
 def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
     """Leader: handles a follower's reply in the current term."""
     progress = raft.progress.get(message.sender)
-    if progress is None:
+    if progress is None or progress.is_reverted:
         return
     progress.on_ack(message.sequence)
     progress.applied_index = max(progress.applied_index, message.applied_index)
@@ -254,7 +254,8 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
     reads.on_ack(raft)
     if not message.success:
         meet_index, _ = raft.log.conflict_hint(message.hint_index, message.hint_term)
-        progress.on_rejection(message.sequence, message.rejected_index, meet_index)
+        if not progress.maybe_mark_reverted(message.sequence, message.rejected_index, meet_index):
+            progress.on_rejection(message.sequence, message.rejected_index, meet_index)
         return
     if message.match_index > raft.log.last_index:
         raft.rejected_messages += 1
@@ -262,7 +263,7 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
     if message.sender in raft.configurations.latest.learners:
         reconfiguration.maybe_promote(raft, message.sender)
     if progress.on_match(message.match_index):
-        progress.advanced_ms = raft.now_ms
+        progress.advanced_ms, progress.matched_sequence = raft.now_ms, raft.last_sequence
         if progress.slows_until_ms is not None:
             catching_up.on_advanced(raft, progress)
         maybe_commit(raft)
@@ -297,7 +298,7 @@ def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
 def on_install_snapshot_reply(raft: Server, message: InstallSnapshotReply) -> None:
     """Leader: handles a follower's confirmation that a snapshot is durable."""
     progress = raft.progress.get(message.sender)
-    if progress is None:
+    if progress is None or progress.is_reverted:
         return
     if message.match_index > raft.log.last_index:
         raft.rejected_messages += 1
@@ -305,7 +306,7 @@ def on_install_snapshot_reply(raft: Server, message: InstallSnapshotReply) -> No
     progress.on_ack(message.sequence)
     reads.on_ack(raft)
     if progress.on_match(message.match_index):
-        progress.advanced_ms = raft.now_ms
+        progress.advanced_ms, progress.matched_sequence = raft.now_ms, raft.last_sequence
         maybe_commit(raft)
         # Try to finish a leadership transfer now. If the snapshot covers the whole log, no append will follow.
         transfer.maybe_finish(raft, message.sender)

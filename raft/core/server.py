@@ -20,6 +20,7 @@ from .messages import Message
 from .progress import Progress
 from .read_rounds import ReadRounds
 from .ready import Persist, ReadState
+from .standing import Standing, needs_binding
 from .state import ServerState
 from .timeouts import Timeouts
 from .types import NO_NODE, Configuration, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term
@@ -93,6 +94,7 @@ class Server(ABC):
         hard_state, snapshot, entries: the state recovered from disk, which must be durable.
         random: the only source of randomness.
         now_ms: the current local time.
+        standing: what the data directory stores about itself.
     """
 
     def __init__(
@@ -105,9 +107,11 @@ class Server(ABC):
         hard_state: HardState | None = None,
         snapshot: SnapshotMeta | None = None,
         entries: Sequence[Entry] = (),
+        standing: Standing | None = None,
     ) -> None:
         self.config = config
         self.id: NodeId = config.id
+        self.standing = standing or Standing()
         self.random = random
         self.now_ms = now_ms
         self.durable_hard_state = hard_state or HardState()
@@ -138,8 +142,6 @@ class Server(ABC):
         #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
         #: member might still run a release of log version 0, which cannot decode that field.
         self.may_agree = True
-        #: False if this node must not campaign with an empty log, because its group may exist already.
-        self.may_found = True
         #: Leader: index of its no-op. Membership changes wait until it is committed.
         self.term_start_index: Index = 0
         #: If True, a new leader accepts no proposal, confirms no read and grants no lease until `RaftCore.open_term`.
@@ -192,21 +194,27 @@ class Server(ABC):
     def may_campaign(self) -> bool:
         """True for a voter. Also true for a removed voter that does not know yet that its removal is committed:
         it may have the longest log, and then no other node can win an election (Raft thesis 4.2.2)."""
-        if not self.may_found and self.log.last_index == 0:
+        standing = self.standing
+        if not standing.may_found and self.log.last_index == 0:
             return False
-        return self.is_voter or any(
-            self.id in configuration.voters for configuration in self.configurations.since(self.log.commit_index)
-        )
+        possible = [each for each in self.configurations.since(self.log.commit_index) if self.id in each.members]
+        # The id may refer to an earlier disk of this node, for example in an old snapshot.
+        is_voter = any(self.id in each.voters and standing.owns(self.id, each) for each in possible)
+        return is_voter and standing.owns(self.id, possible[-1])
 
     @property
     def oldest_persist_ms(self) -> int | None:
         """Submission time of the oldest pending disk write, or None if no write is pending."""
         return self._outstanding[0][1] if self._outstanding else None
 
-    def new_progress(self, contact_ms: int) -> Progress:
+    def new_progress(self, peer: NodeId, contact_ms: int) -> Progress:
         """Leader: returns the initial progress for a member that has not replied yet."""
         acked_sequence = messages.sequence_before(self.state.term)
-        return Progress(next_index=self.log.last_index + 1, now_ms=contact_ms, acked_sequence=acked_sequence)
+        progress = Progress(next_index=self.log.last_index + 1, now_ms=contact_ms, acked_sequence=acked_sequence)
+        # An unbound disk may hold another group's log, which a node of release 0.2.0 or older would overwrite. Its
+        # replies do not count, so no probe follows until the binding replaces this progress.
+        progress.probe_sent = needs_binding(self.configuration, peer)
+        return progress
 
     def next_sequence(self) -> int:
         self.last_sequence += 1

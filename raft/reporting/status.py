@@ -31,13 +31,15 @@ class _Node(NodeView, Protocol):
     reads: ReadIndexClient
     admitted: bool
     is_current: bool
-    incarnation: str
     not_ready_reason: str
     stalls: int
     started_ms: int
 
     @property
     def life(self) -> str: ...
+
+    @property
+    def incarnation(self) -> str: ...
 
     def cluster_time_ms(self) -> int: ...
 

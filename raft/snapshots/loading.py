@@ -15,6 +15,7 @@ from typing import Protocol
 
 from ..config import NodeConfig
 from ..core.raft import RaftCore
+from ..core.standing import Standing
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from ..errors import StillLoading
 from ..node_view import NodeView
@@ -39,7 +40,9 @@ class _Node(NodeView, Protocol):
     def expect(self, snapshot: SnapshotMeta) -> None: ...
 
 
-def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:
+def recovered_core(
+    config: NodeConfig, recovered: Recovered, standing: Standing | None, now_ms: int, random: Random
+) -> RaftCore:
     return RaftCore(
         config.core,
         Configuration(voters=tuple(sorted(config.voters))),
@@ -48,6 +51,7 @@ def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random
         hard_state=recovered.hard_state,
         snapshot=recovered.snapshot,
         entries=recovered.entries,
+        standing=standing,
     )
 
 

@@ -3,6 +3,8 @@
     INCARNATION     the *incarnation*: a random id of this directory (32 hex digits). The Raft configuration
                     stores each member's incarnation.
     LIFE            the *group identity*: a unique id of the group. Written once the id is committed in the log.
+    JOINING         exists while the directory must join an existing group: `empty`, or `reverted` if it has lost
+                    entries that it acknowledged. It forbids a new group.
     VERSION         the log version (set of supported commands) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 
@@ -19,14 +21,20 @@ from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
+from ..core.membership import decode_configuration
+from ..core.standing import Standing
+from ..core.types import EntryKind
 from ..state_machine import FIRST_VERSION, VERSION_0
 from .errors import CorruptStorage
 from .files import REAL_FILES, Files
+from .reading import Recovered
 
 INCARNATION_NAME = "INCARNATION"
+JOINING_NAME = "JOINING"
 LIFE_NAME = "LIFE"
 VERSION_NAME = "VERSION"
 _INCARNATION = re.compile(rb"[0-9a-f]{32}")
+_JOINING = re.compile(rb"empty|reverted")
 _LIFE = re.compile(rb"[!-~]{1,60}")
 _VERSION = re.compile(rb"%d|%d" % (VERSION_0, FIRST_VERSION))
 
@@ -78,9 +86,44 @@ def take_incarnation(
     stored = "" if fresh else read_line(files, path, _INCARNATION)
     if stored:
         return stored
-    incarnation = random.randbytes(16).hex()
-    write_line(files, path, incarnation)
+    incarnation = new_incarnation(random)
+    save_incarnation(directory, incarnation, files=files)
     return incarnation
+
+
+def new_incarnation(random: Random) -> str:
+    return random.randbytes(16).hex()
+
+
+def save_incarnation(directory: Path, incarnation: str, *, files: Files = REAL_FILES) -> None:
+    """Stores the incarnation durably. Raises OSError."""
+    write_line(files, directory / INCARNATION_NAME, incarnation)
+
+
+def save_joining(directory: Path, joining: str, *, files: Files = REAL_FILES) -> None:
+    """Durably stores why the directory must join a group, or deletes the file for an empty text. Raises OSError."""
+    if joining:
+        write_line(files, directory / JOINING_NAME, joining)
+    elif JOINING_NAME in files.names(directory):
+        files.remove(directory / JOINING_NAME)
+        files.sync_directory(directory)
+
+
+def load_standing(
+    directory: Path, recovered: Recovered, *, files: Files = REAL_FILES, random: Random = SYSTEM_RANDOM
+) -> Standing:
+    """Returns what the directory stores about itself. See `take_incarnation` for arguments and errors."""
+    incarnation = take_incarnation(directory, fresh=recovered.fresh, files=files, random=random)
+    life = _life_of(recovered, load_life(directory, fresh=recovered.fresh, files=files))
+    return Standing(incarnation, life, read_line(files, directory / JOINING_NAME, _JOINING))
+
+
+def _life_of(recovered: Recovered, saved: str) -> str:
+    """The log takes precedence over the file, which may be left from another log or be written before the entry."""
+    if recovered.snapshot is not None and recovered.snapshot.configuration.life:
+        return recovered.snapshot.configuration.life
+    changes = (entry for entry in recovered.entries if entry.kind is EntryKind.CONFIGURATION)
+    return saved if saved and any(decode_configuration(entry.data).life == saved for entry in changes) else ""
 
 
 def load_life(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> str:

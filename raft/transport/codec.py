@@ -20,6 +20,7 @@ from msgspec.structs import astuple, fields, replace
 
 from mufakat_server.common.wire import WireError, pack_known, unpack, unpacker
 
+from ..admission.messages import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
 from ..core.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -33,7 +34,6 @@ from ..core.messages import (
     TimeoutNow,
 )
 from ..core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
-from ..joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
 from ..message_limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
 from ..payload_refs import LENGTH_SHIFT, Listed
 from ..peer_messages import (
@@ -249,7 +249,7 @@ def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> by
     Set `to_version0` if the requester runs a release of log version 0, which cannot decode the newer fields. They
     are then omitted if this node has data: a requester that cannot read such a reply could create a second group.
     """
-    values = astuple(reply)
+    values = astuple(reply)[:-1]  # The headers carry `incarnation`.
     if to_version0 and reply.verdict != EMPTY:
         return pack_known(values[:_VERSION_0_REPLY_FIELDS])
     return pack_known(values[:-1] if reply.begins == FIRST_VERSION else values)

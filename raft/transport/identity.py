@@ -1,4 +1,4 @@
-"""Defines the headers that identify a node to its peers, and decides which requests and replies are accepted.
+"""Defines the headers that identify a node to its peers.
 
     Authorization           Bearer <cluster secret>
     X-Mufakat-Node          the node id
@@ -12,14 +12,7 @@
 Peers send most messages over a long-lived WebSocket (*stream*). Group identities and the cluster id can change while
 it is open, so the text frame `<group>=<id>,...,cluster=<id>` is sent before the first message and after each change.
 
-Replies and requests have different rules (docs/membership.md):
-
-- The Raft configuration records the incarnation of each member. A reply counts only if its sender still has that
-  incarnation, or if none is recorded yet. So a member with a wiped disk cannot count towards a quorum.
-- A request is accepted from a member that passes the same incarnation check.
-- A request is also accepted from the receiver's leader, or from any node if the receiver knows no leader. A receiver
-  whose log is behind may not have the leader in its configuration yet (Raft thesis 4.1).
-- Requests and replies from a node with a different group identity or cluster id are always rejected.
+`raft.admission.trust` decides from these values which requests and replies are accepted.
 """
 
 from collections.abc import Callable, Mapping
@@ -27,9 +20,10 @@ from dataclasses import dataclass, field
 
 from mufakat_server.common.settings.config import PEER_PORT_OFFSET
 
+from ..admission.trust import does_reply_count, is_request_accepted
 from ..cluster_id import ClusterId
-from ..core.types import NO_NODE, NodeId
-from ..group_identity import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
+from ..core.types import NodeId
+from ..group_identity import UNKNOWN_LIFE, is_life
 from ..node import RaftNode
 from ..state_machine import FIRST_VERSION
 
@@ -53,7 +47,7 @@ class Identity:
     address: str
     secret: str
     #: The id of each group's data directory.
-    incarnations: Mapping[str, str]
+    incarnations: dict[str, str]
     #: Returns the current identity of each group.
     lives: Callable[[], Mapping[str, str]] = dict
     cluster: ClusterId = field(default_factory=ClusterId)
@@ -89,9 +83,9 @@ class PeerClaims:
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: Group -> (Raft configuration, leader, our group identity, result of `verdicts`). The result stays valid
-        #: while the first three are unchanged. The identity is None if it can no longer change.
-        self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
+        #: Group -> (Raft configuration, leader, result of `verdicts`). The result stays valid while the first two
+        #: are unchanged.
+        self._verdicts: dict[str, tuple[object, NodeId, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:
         """Updates the group identities and the cluster id from a text frame of the stream."""
@@ -105,12 +99,12 @@ class PeerClaims:
         configuration, leader = core.configurations.latest, core.state.leader
         before = self._verdicts.get(node.group)
         if before is not None and before[0] is configuration and before[1] == leader:
-            life = before[2]
-            if life is None or life == node.life:
-                return before[3]
-        peer_data, life = self.of(node.group), node.life
-        verdicts = (is_request_accepted(node, peer, *peer_data), does_reply_count(node, peer, *peer_data))
-        self._verdicts[node.group] = (configuration, leader, None if is_life(life) else life, verdicts)
+            return before[2]
+        incarnation, life = self.of(node.group)
+        verdicts = is_request_accepted(core, peer, incarnation, life), does_reply_count(core, peer, incarnation, life)
+        # Without two final identities, the result depends on more than the configuration and the leader.
+        if is_life(life) and is_life(node.life):
+            self._verdicts[node.group] = (configuration, leader, verdicts)
         return verdicts
 
     def of(self, group: str) -> tuple[str, str]:
@@ -142,17 +136,3 @@ def _decode_known(header: str) -> int:
     """Parses the version header. Returns `FIRST_VERSION` if it is invalid or missing. Old releases do not send it."""
     is_number = header.isascii() and header.isdigit() and len(header) <= _KNOWN_LENGTH_MAX
     return int(header) if is_number else FIRST_VERSION
-
-
-def does_reply_count(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
-    """Returns True if replies of `peer` count: its data directory and group identity match what `node` knows."""
-    return node.core.configuration.incarnation_of(peer) in ("", incarnation) and may_be_the_same(node.life, life)
-
-
-def is_request_accepted(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
-    """Returns True if `node` accepts requests from `peer` with this data directory and group identity."""
-    if not may_be_the_same(node.life, life):
-        return False
-    configuration = node.core.configuration
-    is_member = peer in configuration.voters or peer in configuration.learners
-    return (is_member and does_reply_count(node, peer, incarnation)) or node.core.state.leader in (NO_NODE, peer)

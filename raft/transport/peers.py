@@ -15,13 +15,15 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import aiohttp
+from msgspec.structs import replace
 
 from mufakat_server.common.settings.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
 
+from ..admission import trust
+from ..admission.messages import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
 from ..core.types import Configuration, NodeId
 from ..driver import TIMEOUTS_TOPIC
-from ..joining import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
 from ..node import CONFIGURATION_TOPIC, RaftNode
 from ..payload_refs import Listed
 from ..peer_messages import (
@@ -37,7 +39,7 @@ from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
-from .identity import CLUSTER_HEADER, NODE_HEADER, Identity, PeerClaims, changing_headers, does_reply_count
+from .identity import CLUSTER_HEADER, NODE_HEADER, Identity, PeerClaims, changing_headers
 from .partition import Partition
 from .stream import SILENCE_MS
 from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
@@ -109,10 +111,7 @@ class Peers:
         wanted = self._wanted()
         for peer, link in tuple(self.links.items()):
             if wanted.get(peer) != link.url:
-                del self.links[peer]
-                task = asyncio.create_task(link.close(), name=f"close the link to {peer}")
-                self._closing.add(task)
-                task.add_done_callback(self._closing.discard)
+                self._close_link(peer)
         for peer in sorted(wanted.keys() - self.links.keys()):
             link = self.links[peer] = PeerLink(
                 peer=peer,
@@ -129,6 +128,21 @@ class Peers:
             )
             link.start(self._on_failure)
             self._update_link(peer)
+
+    def announce(self, group: str, incarnation: str) -> None:
+        """Changes the incarnation of a group. Opens all links again, because a stream sends it only at its start."""
+        if self.identity.incarnations[group] != incarnation:
+            self.identity.incarnations[group] = incarnation
+            for peer in tuple(self.links):
+                self._close_link(peer)
+                for node in self.nodes.values():
+                    node.peer_lost(peer)
+            self.sync()
+
+    def _close_link(self, peer: NodeId) -> None:
+        task = asyncio.create_task(self.links.pop(peer).close(), name=f"close the link to {peer}")
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)
 
     def stream_opened(self, peer: NodeId, claims: PeerClaims, address: str, *, sends_lives: bool) -> None:
         """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
@@ -155,7 +169,7 @@ class Peers:
         If its streams disagree, as when one from before its restart still looks open, the lowest version counts."""
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
-        versions = [each.known for each in streams if does_reply_count(node, peer, *each.of(group))]
+        versions = [each.known for each in streams if trust.is_expected_disk(node.core, peer, *each.of(group))]
         return min(versions, default=None)
 
     def _update_link(self, peer: NodeId) -> None:
@@ -189,7 +203,11 @@ class Peers:
 
     def _is_trusted(self, group: str, peer: NodeId, headers: Mapping[str, str]) -> bool:
         node = self.nodes.get(group)
-        return node is not None and does_reply_count(node, peer, *PeerClaims(headers).of(group))
+        if node is None:
+            return False
+        incarnation, life = PeerClaims(headers).of(group)
+        trust.meet(node.core, peer, incarnation, life)
+        return trust.does_reply_count(node.core, peer, incarnation, life)
 
 
 class HttpTransport:
@@ -268,10 +286,12 @@ class JoinClient:
                 body = await response.read()
                 if self._identity.cluster.is_other(response.headers.get(CLUSTER_HEADER, "")):
                     return JoinReply(OTHER_CLUSTER, reason=self._other_cluster(address, response))
-                reply = decode_admission_reply(body) if response.status == 200 else None
+                if response.status != 200:
+                    return None
+                reply = replace(decode_admission_reply(body), incarnation=PeerClaims(response.headers).of(group)[0])
                 # An outdated name may lead to another node, which cannot tell that the wanted node is empty.
                 is_other = response.headers.get(NODE_HEADER, endpoint.peer) != endpoint.peer
-                return None if is_other and reply is not None and reply.verdict == EMPTY else reply
+                return None if is_other and reply.verdict == EMPTY else reply
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError, WireError):
             return None
 

@@ -13,7 +13,7 @@
                                          sender's group identities (the unique id of each of its Raft groups)
 
 A request without the cluster secret gets 401 and no other information. A sender gets 403 if it belongs to another
-cluster, or if no group of this node accepts its requests (`raft.transport.identity`). Error responses are JSON, as
+cluster, or if no group of this node accepts its requests (`raft.admission.trust`). Error responses are JSON, as
 on the client port, because a user may have confused the two ports.
 """
 
@@ -30,11 +30,20 @@ from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
 
 from .. import joining, leadership
-from ..core.messages import AppendEntries, AppendEntriesReply, InstallSnapshotReply, RequestVote, RequestVoteReply
+from ..admission import trust
+from ..core.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    InstallSnapshotReply,
+    Message,
+    ReadIndex,
+    RequestVote,
+    RequestVoteReply,
+)
 from ..core.types import NodeId
 from ..disk import DiskClosed
 from ..errors import RaftError
-from ..group_identity import described_life, may_be_the_same
+from ..group_identity import described_life
 from ..node import RaftNode
 from ..peer_messages import Beacon
 from ..state_machine import VERSION_0
@@ -55,15 +64,7 @@ from .codec import (
     encode_transfer_reply,
 )
 from .endpoint import is_named
-from .identity import (
-    ADDRESS_HEADER,
-    AUTHORIZATION_HEADER,
-    CLUSTER_HEADER,
-    LIVES_HEADER,
-    NODE_HEADER,
-    PeerClaims,
-    is_request_accepted,
-)
+from .identity import ADDRESS_HEADER, AUTHORIZATION_HEADER, CLUSTER_HEADER, LIVES_HEADER, NODE_HEADER, PeerClaims
 from .peers import Peers
 from .stream import TEXT, Stream
 
@@ -85,7 +86,6 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "append_entries": AppendEntries,
 }
 #: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined.
-#: ReadIndex also counts but need not be listed: only a leader uses it, and a leader checks all requests in this way.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -141,6 +141,7 @@ class PeerListener:
         if not isinstance(message, expected) or message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
             raise web.HTTPBadRequest(text=f"expected a {expected.__name__} with the sender's node id")
+        self._check_sender(request, node, message)
         reply = await node.call(message, self._peers.timeouts.factor * REPLY_TIMEOUT_S)
         if reply is None:
             raise web.HTTPGatewayTimeout
@@ -155,6 +156,7 @@ class PeerListener:
         if chunk.message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
+        self._check_sender(request, node, chunk.message)
         try:
             reply = await node.snapshotter.receive(chunk)
         except (DiskClosed, OSError) as error:
@@ -215,7 +217,7 @@ class PeerListener:
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
         peer, claims = self._authenticate(request)
-        if not any([self._accepts(node, peer, claims) for node in self._nodes.values()]):
+        if not any([self._may_stream(node, peer, claims) for node in self._nodes.values()]):
             raise self._refusal(peer)
         opened = web.WebSocketResponse(compress=False)
         await opened.prepare(request)
@@ -259,6 +261,11 @@ class PeerListener:
             if not (counts if isinstance(message, _REPLIES) else accepted or self._accepts(node, peer, claims)):
                 self.refused += 1
                 continue
+            if not counts and type(message) is ReadIndex:
+                # This request confirms the leader, like a reply.
+                continue
+            if not node.core.standing.life:
+                trust.meet(node.core, peer, *claims.of(group), message)
             if type(message) is Beacon:
                 node.queries.on_beacon(message)
                 continue
@@ -279,6 +286,18 @@ class PeerListener:
             raise web.HTTPServiceUnavailable(text="this node has not joined the group yet")
         self._maybe_learn_cluster(node, peer, claims)
         return node
+
+    def _check_sender(self, request: web.Request, node: RaftNode, message: Message) -> None:
+        """Checks the sender again, because this node may have got its group while it read the request's body."""
+        claims = PeerClaims(request.headers)
+        if not self._accepts(node, message.sender, claims):
+            raise self._refusal(message.sender)
+        trust.meet(node.core, message.sender, *claims.of(node.group), message)
+
+    def _may_stream(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> bool:
+        """A stream carries both requests and replies, so either kind is a reason to accept it."""
+        may_reply = peer in node.core.configuration.members and claims.verdicts(node, peer)[1]
+        return may_reply or not node.admitted or self._accepts(node, peer, claims)
 
     def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> None:
         """Adopts the sender's cluster id if this node has none yet and the sender is the group's leader."""
@@ -331,10 +350,10 @@ class PeerListener:
 
     def _accepts(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> bool:
         incarnation, life = claims.of(node.group)
-        if is_request_accepted(node, peer, incarnation, life):
+        if trust.is_request_accepted(node.core, peer, incarnation, life):
             return True
         mismatch = (node.group, peer, life)
-        if mismatch not in self._logged_mismatches and not may_be_the_same(node.life, life):
+        if mismatch not in self._logged_mismatches and trust.is_foreign(node.core, peer, incarnation, life):
             self._logged_mismatches.add(mismatch)
             logger.warning(
                 "peer's data has a different group identity; its requests are rejected",

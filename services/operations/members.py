@@ -13,8 +13,7 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.settings.parsers import join_address, parse_address, parse_node_id
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError
-from mufakat_server.raft.membership import ADD, REMOVE
-from mufakat_server.raft.peer_messages import MemberChange
+from mufakat_server.raft.peer_messages import ADD, REMOVE, MemberChange
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused, sentence_of

@@ -11,7 +11,8 @@ from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import NoResponse, Site
-from mufakat_server.raft.joining import JoinRequest, _other_disk
+from mufakat_server.raft.admission.messages import JoinRequest
+from mufakat_server.raft.admission.reasons import other_disk
 from tests.library.scripted import scripted
 from tests.raft.storage.builders import segments
 from tests.raft.storage.test_dump import filled
@@ -185,7 +186,7 @@ def test_member_that_never_joined_gets_advice_on_removal(d, what):
 
 def test_wiped_node_gets_no_advice_to_wait():
     """The reason already contains the advice, and is reported once for all groups."""
-    why = _other_disk(JoinRequest("b", "b2", "h:2"))
+    why = other_disk(JoinRequest("b", "b2", "h:2"))
     well, wiped = status(), status(not_ready={"lock": why, "queue": why})
     for each in (well, wiped):
         each["groups"]["queue"] = each["groups"]["lock"]

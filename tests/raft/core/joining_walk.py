@@ -1,7 +1,7 @@
 """A randomized test of a Raft group whose disks are wiped. It checks the claims of docs/membership.md.
 
 One seed controls all replicas, and their clocks run at any rate. Messages are lost, duplicated and delayed. Nodes
-crash and restart. A wiped node rejoins as in `raft.joining`: a leader binds its id to the new data directory, or
+crash and restart. A wiped node rejoins as in `raft.admission`: a leader binds its id to the new data directory, or
 removes the node and adds it again if the id was already bound.
 
 After every step, each term has at most one leader and no committed entry has changed. At the end, all nodes must
@@ -200,7 +200,7 @@ class Walk:
         return self.nodes[self.random.choice(IDS)]
 
     def is_wanted(self, node: Node, message: Message, incarnation: str) -> bool:
-        """Applies the message filter of `raft.transport.identity`."""
+        """Applies the message filter of `raft.admission.trust`."""
         configuration = node.core.configuration
         counts = configuration.incarnation_of(message.sender) in ("", incarnation)
         if isinstance(message, ANSWERS):

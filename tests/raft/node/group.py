@@ -16,15 +16,15 @@ from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.disk import DiskQueue
-from mufakat_server.raft.group_identity import UNKNOWN_LIFE
 from mufakat_server.raft.hooks import UNTIMED, ServiceHooks
 from mufakat_server.raft.joining import is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
+from mufakat_server.raft.storage.incarnation import load_standing
 from tests.helpers import eventually
 from tests.raft.node.faulty_files import FaultyFiles
 from tests.raft.node.network import MemoryNetwork, MemoryTransport
-from tests.raft.storage.memory import MemoryFiles, open_memory_storage
+from tests.raft.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 
 #: The most real time that the clock counts at once. Nodes tolerate several such steps before they detect a stall.
 STEP_SECONDS_MAX = 0.02
@@ -141,9 +141,7 @@ class Group:
     async def __aexit__(self, *_: object) -> None:
         await self.crash(*self.nodes)
 
-    def start(
-        self, id: str, *, must_be_admitted: bool = False, incarnation: str = "", life: str = UNKNOWN_LIFE, **config
-    ) -> RaftNode:
+    def start(self, id: str, *, must_be_admitted: bool = False, **config) -> RaftNode:
         """Starts a node from its disk."""
         storage, recovered = open_memory_storage(self.files[id])
         disk = DiskQueue(
@@ -165,8 +163,7 @@ class Group:
             attach=self.attach,
             on_fatal=self.fatal.append,
             admitted=not (must_be_admitted and is_empty(recovered)),
-            incarnation=incarnation,
-            life=life,
+            standing=load_standing(MEMORY_DIRECTORY, recovered, files=self.files[id]) if must_be_admitted else None,
         )
         self.nodes[id] = self.network.receivers[id] = node
         self._disks.append(disk)

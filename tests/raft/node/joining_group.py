@@ -1,15 +1,13 @@
 """A `Group` in which a node with an empty disk must be admitted first, as in production."""
 
 import asyncio
-from functools import partial
 from typing import Any
 
 import pytest
 
+from mufakat_server.raft.admission.applicant import JoinSettings
 from mufakat_server.raft.joining import Joining
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
-from mufakat_server.raft.storage.recovery import segment_sequences
 from tests.helpers import eventually
 from tests.raft.node.group import Group
 from tests.raft.storage.memory import MEMORY_DIRECTORY
@@ -29,24 +27,20 @@ class AdmittingGroup(Group):
 
     def run(self, id: str, *, joins: bool = False, joins_itself: bool = False, **config: Any) -> RaftNode:
         """Starts a node as `services.app` does. The node needs admission if its disk is empty."""
-        files = self.files[id]
-        fresh = not segment_sequences(files.names(MEMORY_DIRECTORY))
-        life = load_life(MEMORY_DIRECTORY, fresh=fresh, files=files)
-        incarnation = take_incarnation(MEMORY_DIRECTORY, fresh=fresh, files=files)
-        voters = () if joins else self.ids
-        node = self.start(id, voters=voters, must_be_admitted=True, incarnation=incarnation, life=life, **config)
+        node = self.start(id, voters=() if joins else self.ids, must_be_admitted=True, **config)
+        founders = {founder: f"{founder}:1" for founder in self.ids}
         admission = Joining(
             node,
-            incarnation=incarnation,
-            address=f"{id}:1",
-            founders={founder: f"{founder}:1" for founder in self.ids},
-            joins=joins,
-            joins_itself=joins_itself,
+            JoinSettings(address=f"{id}:1", founders=founders, joins=joins, joins_itself=joins_itself),
+            directory=MEMORY_DIRECTORY,
+            files=self.files[id],
             ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
             knows_lives=lambda peer: peer in self.nodes and peer not in self.earlier_version,
-            save_life=partial(save_life, MEMORY_DIRECTORY, files=files),
+            announce=lambda _: pytest.fail("no disk went back in time"),
             begin_version0=lambda: pytest.fail("the log began with the first version"),
         )
+        if id in self.earlier_version:
+            node.core.standing.new_life = None
         self._admissions[id] = asyncio.create_task(admission.run())
         return node
 

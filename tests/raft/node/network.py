@@ -3,9 +3,10 @@
 import asyncio
 
 from mufakat_server.raft import joining, leadership
+from mufakat_server.raft.admission import trust
+from mufakat_server.raft.admission.messages import JoinReply, JoinRequest
 from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.group_identity import ANY_LIFE, may_be_the_same
-from mufakat_server.raft.joining import JoinReply, JoinRequest
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.peer_messages import (
     MemberChange,
@@ -47,6 +48,8 @@ class MemoryNetwork:
         if receiver is None:
             return False
         if (message.sender, message.to) not in self._cut and self._may_mix(message.sender, receiver):
+            if sender := self.receivers.get(message.sender):
+                trust.meet(receiver.core, sender.id, sender.incarnation, sender.life, message)
             asyncio.get_running_loop().call_soon(receiver.receive, decode(encode(message)))
         return True
 

@@ -9,9 +9,10 @@ from typing import Any
 from aiohttp import ClientResponse
 from aiohttp.test_utils import TestClient
 
+from mufakat_server.raft.admission.trust import reported_life
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply
-from mufakat_server.raft.core.types import NO_NODE, Configuration, Role
+from mufakat_server.raft.core.types import Configuration, HardState
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE
 from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.peer_messages import PeerMessage
@@ -21,6 +22,7 @@ from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
 from mufakat_server.raft.transport.peers import Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from tests.helpers import serving
+from tests.raft.core.replica import Disk, Replica, entries
 
 SECRET = "sixteen letters!"
 #: Node b is bound to a data directory. Node c is not bound yet.
@@ -34,15 +36,21 @@ class StubNode:
         self.id, self.group = "a", "lock"
         self.admitted = True
         self.service = ServiceHooks(count_waiting=lambda: 0)
-        self.life = UNKNOWN_LIFE
+        self.config = SimpleNamespace(group="lock", replaces_empty=False)
         self.received: list[Any] = []
-        log = SimpleNamespace(last_index=9, commit_index=9)
-        state = SimpleNamespace(leader="c", role=Role.FOLLOWER, term=3, leader_changes=1)
-        known = SimpleNamespace(latest=CONFIGURATION)
-        self.core = SimpleNamespace(configuration=CONFIGURATION, configurations=known, state=state, log=log)
+        self.core = Replica("a", CONFIGURATION, disk=Disk(HardState(3), entries(*[3] * 9))).core
+        self.follow("c")
+
+    @property
+    def life(self) -> str:
+        return reported_life(self.core)
+
+    @life.setter
+    def life(self, life: str) -> None:
+        self.core.standing.life = life
 
     def follow(self, leader: str) -> None:
-        self.core.state.leader, self.core.state.leader_changes = leader, int(leader != NO_NODE)
+        self.core.state.leader = leader
 
     async def call(self, message: Any, timeout_s: float) -> RequestVoteReply:
         return RequestVoteReply("a", message.sender, message.term, message.sequence, True)

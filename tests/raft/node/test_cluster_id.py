@@ -7,12 +7,11 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
+from mufakat_server.raft.admission.messages import OTHER_CLUSTER, JoinRequest
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.joining import OTHER_CLUSTER, JoinRequest
-from mufakat_server.raft.membership import ADD
-from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply
+from mufakat_server.raft.peer_messages import ADD, MemberChange, MemberChangeReply
 from mufakat_server.raft.transport import peers as peers_module
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity
 from mufakat_server.raft.transport.peers import JoinClient

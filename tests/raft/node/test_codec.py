@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from mufakat_server.common.wire import WireError, pack, unpack
+from mufakat_server.raft.admission.messages import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, SnapshotMeta
 from mufakat_server.raft.group_identity import given_life
-from mufakat_server.raft.joining import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.peer_messages import PeerMessage
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.transport.codec import (

@@ -15,8 +15,7 @@ from mufakat_server.raft.group_identity import (
     may_be_the_same,
     restored_life,
 )
-from mufakat_server.raft.membership import ADD
-from mufakat_server.raft.peer_messages import MemberChange
+from mufakat_server.raft.peer_messages import ADD, MemberChange
 from mufakat_server.raft.storage.incarnation import load_life, save_life
 from tests.helpers import eventually
 from tests.raft.node.joining_group import AdmittingGroup

@@ -11,17 +11,18 @@ from structlog.testing import capture_logs
 
 from mufakat_server.common.telemetry.logs import SparseLog
 from mufakat_server.common.wire import unpack
+from mufakat_server.raft.admission.messages import EMPTY, OTHER_LIFE, WAIT, JoinRequest
+from mufakat_server.raft.admission.trust import does_reply_count
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
 from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
 from mufakat_server.raft.hooks import ServiceHooks
-from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
 from mufakat_server.raft.peer_messages import SnapshotChunk
 from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.transport import routes, timeouts
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_reply_count
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER
 from mufakat_server.raft.transport.peers import peer_url
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
@@ -172,7 +173,7 @@ async def test_logging_of_unreadable_frames_is_rate_limited(node, client, monkey
 async def test_requests_and_replies_with_another_group_identity_are_always_rejected(node, client, life, is_accepted):
     """This holds even for a known member while there is no leader."""
     node.life = OURS
-    assert does_reply_count(node, "b", "b1", life) is is_accepted
+    assert does_reply_count(node.core, "b", "b1", life) is is_accepted
 
     node.follow(NO_NODE)
 

@@ -11,10 +11,10 @@ import uvloop
 from aiohttp import ClientSession, WSMsgType, web
 
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.group_identity import ANY_LIFE, given_life
-from mufakat_server.raft.joining import JoinRequest
 from mufakat_server.raft.peer_messages import Forward
 from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.transport import client as client_module

@@ -7,9 +7,8 @@ import pytest
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.messages import RequestVote
 from mufakat_server.raft.errors import MembershipRefused
-from mufakat_server.raft.membership import ADD, BIND
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.peer_messages import MemberChange
+from mufakat_server.raft.peer_messages import ADD, BIND, MemberChange
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.raft.transport.identity import KNOWN_HEADER, PeerClaims
 from tests.helpers import eventually

@@ -8,7 +8,7 @@ from tests.simulation.invariants.replica import Replica
 
 class ConfigurationAfterNoop(Observer):
     """A leader appends a configuration only after it has committed an entry of its own term. This rule fixes the
-    bug in single-server membership changes that was found in 2015."""
+    bug in single-server membership changes that was found in 2015. The first entry of a group changes no member."""
 
     section = "thesis 4.1, known bug 82"
 
@@ -17,7 +17,7 @@ class ConfigurationAfterNoop(Observer):
         if core.state.role is not Role.LEADER or core.log.commit_index >= core.term_start_index:
             return
         for entry in entries:
-            if entry.kind is EntryKind.CONFIGURATION and entry.term == core.state.term:
+            if entry.kind is EntryKind.CONFIGURATION and entry.term == core.state.term and entry.index > 1:
                 self.fail(f"{node.id} appended configuration {entry.index} before its no-op was committed")
 
 

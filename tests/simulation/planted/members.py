@@ -12,9 +12,9 @@ BUGS = (
         symptom="a node that lost its disk votes for one that lacks what was told",
         also=(
             (
-                "raft.transport.identity:does_reply_count",
-                'node.core.configuration.incarnation_of(peer) in ("", incarnation) and ',
-                "",
+                "raft.admission.trust:is_expected_disk",
+                'core.configuration.incarnation_of(peer) in ("", incarnation)',
+                "True",
             ),
         ),
     ),

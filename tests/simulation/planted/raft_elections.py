@@ -148,15 +148,15 @@ BUGS = (
     Bug(
         "everyone_campaigns",
         "raft.core.server:Server.may_campaign",
-        "return self.is_voter or any(",
-        "return True or any(",
+        "return is_voter and",
+        "return True or",
         known=(14,),
     ),
     Bug(
         "uncommitted_removal_ends_campaigning",
         "raft.core.server:Server.may_campaign",
-        "return self.is_voter or any(",
-        "return self.is_voter and any(",
+        "return is_voter and",
+        "return self.is_voter and",
         known=(82,),
     ),
 )

@@ -14,9 +14,11 @@ from pathlib import Path
 
 from mufakat_server.common.hosts import LOOPBACK
 from mufakat_server.common.settings.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
-from mufakat_server.common.settings.variable_names import SINGLE_HOST_VARIABLE, VARIABLE_PREFIX
+from mufakat_server.common.settings.variable_names import COMPOSE_NAMES, SINGLE_HOST_VARIABLE, VARIABLE_PREFIX
 from mufakat_server.common.system.start_mark import start_mark
-from mufakat_server.raft.storage.errors import DataDirectoryInUse
+from mufakat_server.raft.storage.errors import DataDirectoryInUse, StorageError
+from mufakat_server.raft.storage.incarnation import LIFE_NAME
+from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services.compat import pid_files
 from mufakat_server.services.server.last_run import SIGNAL_CODE_BASE, Run, save_run
 from mufakat_server.services.server.process_file import ProcessFile, probe_any_release, reserve, runs_version0
@@ -86,6 +88,8 @@ class LocalBackend(Backend):
             ID_VARIABLE: self.cluster.id,
             SECRET_VARIABLE: self._home.cluster_secret(self._environ),
             SINGLE_HOST_VARIABLE: LOOPBACK,
+            # The leaders list their members next to this file, where the lists outlive the nodes' disks.
+            COMPOSE_NAMES["MUFAKAT_CLUSTER_ID_FILE"]: os.path.abspath(self._folder(node).parent / "cluster-id"),
             "MUFAKAT_NODE_ID": node.id,
             "MUFAKAT_GROUPS": ",".join(node.groups),
             "MUFAKAT_CLUSTER": _addresses(companions),
@@ -110,12 +114,20 @@ class LocalBackend(Backend):
             return True
         others = [other for other in self.topology.nodes if other.groups == node.groups and other != node]
         return any(
-            not self._has_log(node, group) and any(self._has_log(other, group) for other in others)
+            not self._has_data(node, group) and any(self._has_data(other, group) for other in others)
             for group in node.groups
         )
 
-    def _has_log(self, node: Node, group: str) -> bool:
-        return any((self.data_dir(node) / group).glob("*.wal"))
+    def _has_data(self, node: Node, group: str) -> bool:
+        directory = self.data_dir(node) / group
+        if not any(directory.glob("*.wal")):
+            return False
+        try:
+            # A waiting node has an empty log. Most other directories have an identity, and need not be read.
+            return (directory / LIFE_NAME).exists() or read_directory(directory).last_index > 0
+        except (StorageError, OSError):
+            # A running node may be writing the log. It tells its peers itself whether it has data.
+            return not self.process_of(node).is_running
 
     def start_all(self) -> None:
         processes = self.processes()

@@ -1,0 +1,77 @@
+"""Decides how a node answers a join request. Only a leader admits a node, after it has bound the node's disk."""
+
+from ..config import NodeConfig
+from ..core import founding, voter_liveness
+from ..core.raft import RaftCore
+from ..core.types import NodeId, Role
+from ..group_identity import UNKNOWN_LIFE, is_life
+from ..peer_messages import ADD, BIND, REMOVE, MemberChange
+from . import reasons, trust
+from .applicant import record_evidence
+from .messages import ADMITTED, EMPTY, OTHER_LIFE, REFUSED, REVERTED, WAIT, JoinReply, JoinRequest
+
+#: A member with a lost disk counts as running for this long after its last join request.
+RETURNED_MS_MAX = 5_000
+
+
+def decide(core: RaftCore, request: JoinRequest, life: str, config: NodeConfig) -> JoinReply | MemberChange:
+    """Returns the reply, or the change that this leader must commit before it calls `confirm`. `life` is the group
+    identity of the requester's data."""
+    trust.meet(core, request.node, request.incarnation, life)
+    if not founding.has_group(core):
+        if is_life(life):
+            record_evidence(core)
+        return wait(core) if core.standing.joining else JoinReply(EMPTY, core.state.term)
+    if trust.is_foreign(core, request.node, request.incarnation, life):
+        reason = reasons.other_life(config.group, request.node, life, core.id, trust.reported_life(core))
+        return JoinReply(OTHER_LIFE, core.state.term, reason=reason)
+    if core.state.role is not Role.LEADER:
+        return wait(core)
+    if request.node not in core.configuration.members:
+        if request.joins:
+            return MemberChange(ADD, request.node, request.address)
+        return JoinReply(REFUSED, reason=reasons.no_member(request))
+    bound, progress = core.configuration.incarnation_of(request.node), core.progress.get(request.node)
+    if bound and bound != request.incarnation:
+        return _replace(core, request, config)
+    if progress is not None and progress.is_reverted and bound:
+        return JoinReply(REVERTED, core.state.term, core.id)
+    if progress is not None and life == UNKNOWN_LIFE and not (bound or progress.match_index or progress.is_reverted):
+        # A binding would vouch for this data. The node has not accepted our log, so it may be of another group.
+        return wait(core)
+    return MemberChange(BIND, request.node, request.address, request.incarnation)
+
+
+def confirm(core: RaftCore, request: JoinRequest, begins: int) -> JoinReply:
+    """Admits the requester if its binding is committed. `begins` is the log version at the start of the log."""
+    committed = core.configurations.at(core.log.commit_index)
+    if core.state.role is not Role.LEADER or committed.incarnation_of(request.node) != request.incarnation:
+        return wait(core)
+    return JoinReply(ADMITTED, core.state.term, core.id, commit_index=core.log.commit_index, begins=begins)
+
+
+def wait(core: RaftCore) -> JoinReply:
+    leader = core.state.leader
+    return JoinReply(WAIT, core.state.term, leader, core.configuration.address_of(leader))
+
+
+def _replace(core: RaftCore, request: JoinRequest, config: NodeConfig) -> JoinReply | MemberChange:
+    """Removes a member that returns with another disk, if allowed. Its next request adds it again."""
+    configuration = core.configuration
+    # At another address, the requester may be a second node that has the id by mistake.
+    if not (config.replaces_empty and request.joins) or request.address != configuration.address_of(request.node):
+        return JoinReply(REFUSED, reason=reasons.other_disk(request))
+    if not voter_liveness.is_silent(core, request.node):
+        return wait(core)
+    core.standing.returned_ms[request.node] = core.now_ms
+    if absent := [voter for voter in configuration.voters if not _is_running(core, voter)]:
+        return JoinReply(REFUSED, reason=reasons.replaced_later(request, absent))
+    # The incarnation stops a delayed attempt from removing the node after it has been added again.
+    return MemberChange(REMOVE, request.node, incarnation=configuration.incarnation_of(request.node))
+
+
+def _is_running(core: RaftCore, voter: NodeId) -> bool:
+    """Includes a voter that waits for its own replacement. Two such voters would otherwise wait for each other."""
+    returned_ms = core.standing.returned_ms.get(voter)
+    has_returned = returned_ms is not None and core.now_ms - returned_ms <= RETURNED_MS_MAX
+    return has_returned or voter_liveness.is_responding(core, voter)

@@ -1,0 +1,185 @@
+"""The state machine by which a node creates its group, or gets its disk into an existing one.
+
+    empty ──enough initial members reply `EMPTY`──> founder ──the first entry is committed──> member
+      │                                                │                                      │   ^
+      └────────evidence of the group──> joining <──────┴─────────────────the reply `REVERTED`─┘   │
+                                           └──its log contains the binding of its disk────────────┘
+
+The caller sends `request` to `peers` whenever `must_ask` says so, and passes the replies to `on_replies`. It stores
+`incarnation` and `joining` of the `Standing` before it sets `is_admitted`, starts an empty node, or asks again.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from ..core import founding
+from ..core.quorum import quorum_size
+from ..core.raft import RaftCore
+from ..core.types import NO_NODE, NodeId, Role
+from . import reasons, trust
+from .messages import ADMITTED, EMPTY, OTHER_CLUSTER, OTHER_LIFE, REFUSED, REVERTED, TOO_OLD, JoinReply, JoinRequest
+
+#: After this time without a leader, a node asks its peers whether it is still a member.
+LEADERLESS_MS_MAX = 2_000
+
+Replies = Mapping[NodeId, JoinReply]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinSettings:
+    #: This node's client address, `host:port`.
+    address: str
+    #: The addresses of the initial voters of a new group, including this node if it is one of them.
+    founders: Mapping[NodeId, str]
+    #: Further nodes that may be members. They need not reply, but their data prevents a new group.
+    added: Mapping[NodeId, str] = field(default_factory=dict)
+    #: If True, this node never creates a new group.
+    joins: bool = False
+    #: `majority` or `all`: the founders that must be empty for a new group. `backup`: only a restore creates one.
+    bootstrap: str = "majority"
+    #: If True, a new disk asks the leader to add it. A removed node with its old disk does not.
+    joins_itself: bool = False
+
+
+def record_evidence(core: RaftCore) -> None:
+    """Records that the group exists. This disk, which has no data of it, then never helps to create it again."""
+    core.standing.joining, core.standing.may_found = core.standing.joining or EMPTY, False
+    if not core.log.last_index and core.state.role is not Role.FOLLOWER:
+        core.become_follower(core.state.term, NO_NODE)
+
+
+class Applicant:
+    """Makes the decisions of one node about its own membership. The two functions return unique values."""
+
+    def __init__(
+        self,
+        core: RaftCore,
+        settings: JoinSettings,
+        *,
+        new_life: Callable[[], str],
+        new_incarnation: Callable[[], str],
+    ) -> None:
+        self._core = core
+        self._settings = settings
+        self._new_incarnation = new_incarnation
+        #: The reason why this node cannot take part in the group, or "".
+        self.reason = reasons.reverted("") if core.standing.joining == REVERTED else ""
+        #: The members that had data according to a file that all nodes share. A new group needs their replies.
+        self.recorded: Mapping[NodeId, str] = {}
+        #: The leader's id and address, as reported by peers.
+        self._hint: tuple[NodeId, str] = (NO_NODE, "")
+        self._leader_seen_ms = core.now_ms
+        self._commit_index = core.log.commit_index
+        core.standing.may_found, core.standing.new_life, core.standing.addresses = False, new_life, settings.founders
+
+    @property
+    def request(self) -> JoinRequest:
+        core, standing = self._core, self._core.standing
+        is_new = bool(standing.joining) or not founding.has_group(core)
+        joins = self._settings.joins_itself and is_new and not standing.is_admitted
+        return JoinRequest(core.id, standing.incarnation, self._settings.address, joins)
+
+    @property
+    def peers(self) -> list[tuple[NodeId, str]]:
+        """The ids and addresses of all known nodes, and of the last reported leader."""
+        core, settings = self._core, self._settings
+        possible = {} if founding.has_group(core) else {**self.recorded, **settings.added}
+        addresses = {**possible, **dict(core.configuration.addresses), **settings.founders}
+        addresses.pop(core.id, None)
+        is_hint_new = self._hint[1] and self._hint[1] not in addresses.values()
+        return [*addresses.items(), *([self._hint] if is_hint_new else [])]
+
+    @property
+    def is_bound(self) -> bool:
+        """True if the latest configuration has this node's disk and address."""
+        core, configuration = self._core, self._core.configuration
+        own = (core.standing.incarnation, self._settings.address)
+        return (configuration.incarnation_of(core.id), configuration.address_of(core.id)) == own
+
+    def must_ask(self, now_ms: int) -> bool:
+        """Checks the log and the leader. Returns True if a round of join requests is due."""
+        core, standing = self._core, self._core.standing
+        stored = core.configurations.at(min(core.log.commit_index, core.log.durable_index))
+        if stored.incarnation_of(core.id) == standing.incarnation:
+            standing.joining = ""
+        # A leader sends no entries to a disk that it does not count. Only a join reply tells the reason.
+        is_stalled = self._commit_index == core.log.commit_index < core.heard_commit_index
+        self._commit_index = core.log.commit_index
+        if core.state.leader == NO_NODE:
+            is_undecided = not core.log.last_index and not standing.may_found
+            return is_undecided or now_ms - self._leader_seen_ms >= LEADERLESS_MS_MAX
+        self._leader_seen_ms = now_ms
+        if is_stalled or not self.is_bound:
+            return True
+        self.reason, standing.vouched_leader = "", NO_NODE
+        return False
+
+    def on_replies(self, replies: Replies) -> JoinReply | None:
+        """Handles one round. Returns the leader's admission, the term and the vote of a founder, or None."""
+        core, standing = self._core, self._core.standing
+        for id, reply in replies.items():
+            self._hint = (reply.leader, reply.address) if reply.address else self._hint
+            if reply.leader and (id, reply.incarnation) in core.configuration.incarnations:
+                standing.vouched_leader = reply.leader
+        if _with(replies, REVERTED):
+            # The log is valid, but votes may be forgotten. So the directory keeps its files and becomes a new server.
+            standing.incarnation, standing.joining, standing.is_admitted = self._new_incarnation(), REVERTED, False
+            self.reason = reasons.reverted("")
+            return None
+        if not founding.has_group(core) and any(reply.proves_group for reply in replies.values()):
+            record_evidence(core)
+        admitting = max(_with(replies, ADMITTED), key=lambda reply: reply.term, default=None)
+        if core.log.last_index:
+            self.reason = self._why_rejected(replies)
+            return admitting
+        self.reason = "" if admitting else self._why_no_founder(replies)
+        if admitting or self.reason:
+            return admitting
+        standing.may_found, self._leader_seen_ms = True, core.now_ms
+        return JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
+
+    def _why_no_founder(self, replies: Replies) -> str:
+        """Returns the reason why this empty node must not create the group, or "" if it may."""
+        settings, id = self._settings, self._core.id
+        if refusals := _with(replies, REFUSED) or _with(replies, OTHER_CLUSTER):
+            return refusals[0].reason
+        if _with(replies, TOO_OLD):
+            return reasons.RELEASE_TOO_OLD
+        if self._core.standing.joining:
+            has_leader = any(reply.leader for reply in replies.values())
+            return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS
+        if silent := sorted(self.recorded.keys() - replies.keys() - {id}):
+            return reasons.recorded_members(silent)
+        silent = sorted(settings.founders.keys() - replies.keys() - {id})
+        if settings.bootstrap == "backup":
+            return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP
+        if settings.joins or id not in settings.founders:
+            return reasons.NO_LEADER_YET if silent else reasons.JOIN_FORBIDS
+        if settings.bootstrap == "all" and silent:
+            return reasons.all_needed(silent)
+        needed, running = quorum_size(len(settings.founders)), len(settings.founders) - len(silent)
+        if running < needed:
+            return reasons.majority_needed(sorted(settings.founders), needed=needed, running=running)
+        return ""
+
+    def _why_rejected(self, replies: Replies) -> str:
+        """Returns the reason why the group does not accept this node's data, or "" if none is known."""
+        core = self._core
+        found = [reply.reason for reply in _with(replies, REFUSED)]
+        if core.state.leader == NO_NODE:
+            # Report a peer of another group or cluster only while this node has no leader.
+            found += [reply.reason for reply in _with(replies, OTHER_LIFE, OTHER_CLUSTER)]
+            for id, reply in replies.items():
+                if reply.leader == id and not trust.reported_life(core):
+                    is_known = trust.is_known_disk(core, id, reply.incarnation)
+                    found = found if is_known else [reasons.unknown_leader(core.id, id)]
+        if core.standing.joining == REVERTED:
+            return reasons.reverted(found[0] if found else "")
+        if (found or core.state.leader in (NO_NODE, core.id)) and not core.standing.joining:
+            # The other reasons would advise changing the members, although only a setting is wrong.
+            found.insert(0, reasons.wrong_id(core.configuration, self.request))
+        return next(filter(None, found), "" if replies else self.reason)
+
+
+def _with(replies: Replies, *verdicts: str) -> list[JoinReply]:
+    return [reply for reply in replies.values() if reply.verdict in verdicts]

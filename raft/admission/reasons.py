@@ -1,0 +1,97 @@
+"""Tells an operator why a node takes no part in its group, and what to do."""
+
+from collections.abc import Sequence
+
+from ..core.types import Configuration, NodeId
+from ..group_identity import described_life
+from .messages import JoinRequest
+
+WAYS_OUT = (
+    "Start the nodes that have the data. If a majority of the disks is lost, run `mufakat recover DIR` on a "
+    "remaining disk, or `mufakat restore FILE`. To start empty on purpose, stop all nodes and delete all their data, "
+    "as `mufakat down --wipe` and `docker compose down --volumes` do"
+)
+GROUP_EXISTS = f"this node has no data, and the group exists but has no leader that could admit it. {WAYS_OUT}"
+ADMISSION_PENDING = "this node has no data, and waits until the leader admits it"
+NO_LEADER_YET = "this node is waiting to join a group, and no leader has replied yet"
+RELEASE_TOO_OLD = (
+    "this node has no data, and the node that could admit it runs a release that is too old; "
+    "upgrade that node to the release of this node"
+)
+WAITS_FOR_BACKUP = "no initial member has data, and MUFAKAT_BOOTSTRAP=backup waits for `mufakat restore FILE`"
+JOIN_FORBIDS = (
+    "no initial member has data, and MUFAKAT_JOIN forbids a new group. To create one, replace that "
+    "setting with MUFAKAT_BOOTSTRAP=all on the initial members. Otherwise run `mufakat restore FILE`"
+)
+
+
+def recorded_members(silent: Sequence[NodeId]) -> str:
+    return f"this node has no data, and the group may still exist on {', '.join(silent)}. {WAYS_OUT}"
+
+
+def backup_needs(silent: Sequence[NodeId]) -> str:
+    return f"this node has no data, and {', '.join(silent)} must reply before it joins or gets a backup"
+
+
+def all_needed(silent: Sequence[NodeId]) -> str:
+    return (
+        "this node has no data, and a new group is formed only when all initial members reply that they "
+        f"have none (MUFAKAT_BOOTSTRAP=all); no reply from: {', '.join(silent)}"
+    )
+
+
+def majority_needed(founders: Sequence[NodeId], *, needed: int, running: int) -> str:
+    return f"a new group is formed when {needed} of {', '.join(founders)} are running; running so far: {running}"
+
+
+def no_member(request: JoinRequest) -> str:
+    return f"not a member of the group; add it with `mufakat member add {request.node} {request.address}`"
+
+
+def other_disk(request: JoinRequest) -> str:
+    return (
+        "its data directory is not the one that is registered in the group; its earlier votes and entries are lost. "
+        f"Run `mufakat member remove {request.node}`, then `mufakat member add {request.node} {request.address}` to "
+        "add it again as a learner"
+    )
+
+
+def replaced_later(request: JoinRequest, absent: Sequence[NodeId]) -> str:
+    condition = f"{', '.join(absent)} respond{'s' * (len(absent) == 1)} again"
+    return f"{other_disk(request)}. Otherwise it is replaced automatically when {condition}"
+
+
+def reverted(refusal: str) -> str:
+    cause = "its disk went back in time, for example to a snapshot of the machine"
+    return f"{cause}: {refusal or 'it does not vote until a leader has added it again'}"
+
+
+def other_life(group: str, node: NodeId, life: str, peer: NodeId, peer_life: str) -> str:
+    return (
+        f"its data has a different group identity ({described_life(life)}) from that of {peer} "
+        f"({described_life(peer_life)}), and the two must never mix. To keep the data of {peer}, stop {node}, move "
+        f"its folder of the group {group} away and restart it. {_keep_own(node)}. Otherwise move that folder away on "
+        "all nodes, and restore the backup on all of them with one identity (`mufakat restore --life`)"
+    )
+
+
+def unknown_leader(node: NodeId, leader: NodeId) -> str:
+    return (
+        f"its data has no group identity, and no member that it knows follows the leader {leader}, which may belong "
+        f"to another group. Start all other members. To keep the data of {leader}, stop {node}, move its folder of "
+        f"this group away and restart it. {_keep_own(node)}"
+    )
+
+
+def _keep_own(node: NodeId) -> str:
+    return f"To keep the data of {node}, stop all nodes and run `mufakat recover DIR` on its data directory"
+
+
+def wrong_id(configuration: Configuration, request: JoinRequest) -> str:
+    """Returns an error text if the node's data directory was written under another node id, or else an empty text."""
+    bound = [id for id, incarnation in configuration.incarnations if incarnation == request.incarnation]
+    # Restored data is not bound to an id yet.
+    owners = bound if configuration.incarnations else configuration.members
+    if not owners or request.node in owners:
+        return ""
+    return f"its data belongs to {' or '.join(owners)}, but this node is {request.node}; correct MUFAKAT_NODE_ID"

@@ -1,0 +1,57 @@
+"""Holds what a node knows about its own data directory and about the group that the directory belongs to.
+
+raft/admission/DESIGN.md explains the rules that use this state.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from .types import NO_NODE, Configuration, NodeId, Term
+
+#: The end of a group identity that is stored in the first entry of the group's log.
+FOUNDED_SUFFIX = "00000001"
+
+
+def is_founded(life: str) -> bool:
+    """Returns True if the group's first entry holds this identity. Only bound disks count in that group."""
+    return life[:1] == "g" and life.endswith(FOUNDED_SUFFIX)
+
+
+def needs_binding(configuration: Configuration, member: NodeId) -> bool:
+    """Returns True if `member` gets no entries and counts in no quorum, because its id is bound to no disk yet."""
+    is_unbound = not configuration.incarnation_of(member) and member in configuration.members
+    return is_unbound and is_founded(configuration.life)
+
+
+@dataclass(slots=True)
+class Standing:
+    """With the default values, the core runs plain Raft, which assumes that no disk is ever lost."""
+
+    #: The random id of this node's data directory.
+    incarnation: str = ""
+    #: The group identity, once it is known to be committed. Use `founding.committed_life`, which updates it.
+    life: str = ""
+    #: The reason why this disk must join an existing group. Empty once its log contains its admission.
+    joining: str = ""
+    #: True if a leader has admitted this disk since the node started.
+    is_admitted: bool = False
+    #: False if this node must not help to elect a node with an empty log, because the group may exist already.
+    may_found: bool = True
+    #: For the first entry: a source of new identities, and the addresses and disks of the initial members.
+    new_life: Callable[[], str] | None = None
+    addresses: Mapping[NodeId, str] = field(default_factory=dict)
+    empty_disks: dict[NodeId, str] = field(default_factory=dict)
+    #: The identity that each leader reported while this node had no group.
+    leader_lives: dict[tuple[NodeId, Term], str] = field(default_factory=dict)
+    #: Only for data without an identity: the leader that a known disk of the group follows.
+    vouched_leader: NodeId = NO_NODE
+    #: Leader: the time at which each member last asked to replace its lost disk.
+    returned_ms: dict[NodeId, int] = field(default_factory=dict)
+
+    def owns(self, id: NodeId, configuration: Configuration) -> bool:
+        """Returns True if `id`, which is this node's id, refers to this disk in the configuration."""
+        if not self.incarnation:
+            return True
+        if bound := configuration.incarnation_of(id):
+            return bound == self.incarnation
+        return not self.joining and not is_founded(configuration.life)
