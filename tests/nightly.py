@@ -65,6 +65,7 @@ PARTS: dict[str, Sequence[Command]] = {
     ],
     "cache-seeds": [module("tests.simulation --transactions --seed 6 --seeds 495")],
     "mixed-seeds": [module("tests.simulation --mixed --seed 6 --seeds 495")],
+    "admission": [make("sim-admission")],
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "docker": [make("test-docker")],
     "kubernetes": [make("test-kubernetes ONLY=test_changes")],

@@ -92,8 +92,8 @@ class Settings:
     )
     replace_empty: bool = _setting(
         False,
-        "If true on all nodes, a member that returns with an empty disk is removed and added again automatically, "
-        "provided that all other voters respond.",
+        "If true on all nodes, a member that returns with an empty or reverted disk is removed and added again "
+        "automatically, provided that all other voters respond.",
     )
     listen_host: str = _setting("127.0.0.1", "Address to listen on for clients.", parse_host)
     client_port: int = _setting(0, "Port for clients. 0: this node's port in MUFAKAT_CLUSTER.", bounds=(0, 65_535))
@@ -157,7 +157,7 @@ class Settings:
     cluster_id_file: str = _setting(
         "",
         "File that all nodes share. Nodes without a cluster id report the id in it to clients, and create the file "
-        "with a random id if it is missing.",
+        "with a random id if it is missing. Next to it, the leaders list the members that have data.",
         parse_absolute_path,
     )
     data_dir: str = _setting("", "Directory for Raft logs and snapshots. Empty: .mufakat/<node_id>.", parse_folder)

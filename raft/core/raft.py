@@ -356,13 +356,11 @@ class RaftCore(Server):
             election.reset_deadline(self)
 
     def become_leader(self) -> None:
-        """Becomes leader and appends a no-op, whose commit also commits entries of earlier terms (paper 5.4.2, 8)."""
+        """Becomes leader and appends a no-op, whose commit also commits entries of earlier terms (paper 5.4.2, 8).
+        The first leader of a group appends its identity instead."""
         self.state.become_leader()
         cluster_time.begin(self)
         self.last_sequence = max(self.last_sequence, messages.sequence_before(self.state.term))
-        self.progress = {
-            peer: self.new_progress(peer, self.now_ms) for peer in self.configuration.members if peer != self.id
-        }
         self.uncommitted_bytes = self.log.data_bytes(self.log.commit_index, self.log.last_index)
         self.term_start_index = self.log.last_index + 1
         self.heartbeat_deadline_ms = self.now_ms + self.config.heartbeat_ms
@@ -372,6 +370,8 @@ class RaftCore(Server):
             self.append_own(EntryKind.CONFIGURATION, (encode_configuration(first),))
         else:
             self.append_own(EntryKind.NOOP, (b"",))
+        peers = (peer for peer in self.configuration.members if peer != self.id)
+        self.progress = {peer: self.new_progress(peer, self.term_start_index, self.now_ms) for peer in peers}
         self.opening_index = NOT_OPEN if self.opens_late or founding.is_draft(self) else self.term_start_index
 
     def append_own(self, kind: EntryKind, datas: Sequence[bytes]) -> Index:

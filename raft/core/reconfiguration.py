@@ -63,10 +63,10 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
         if peer == raft.id:
             continue
         known = progress.get(peer)
-        if known is None or before.get(peer) != after.get(peer) or entries[0].index == 1:
+        if known is None or before.get(peer) != after.get(peer):
             # The peer is new, or its id now refers to another data directory. Assume nothing about its log.
             contact_ms = raft.now_ms if known is None else known.acked_sent_ms
-            known = raft.new_progress(peer, contact_ms)
+            known = raft.new_progress(peer, raft.log.last_index + 1, contact_ms)
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
     # The acks received so far may already be a quorum of the new voters. Recheck the pending reads now, because

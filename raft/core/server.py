@@ -207,10 +207,10 @@ class Server(ABC):
         """Submission time of the oldest pending disk write, or None if no write is pending."""
         return self._outstanding[0][1] if self._outstanding else None
 
-    def new_progress(self, peer: NodeId, contact_ms: int) -> Progress:
+    def new_progress(self, peer: NodeId, next_index: Index, contact_ms: int) -> Progress:
         """Leader: returns the initial progress for a member that has not replied yet."""
         acked_sequence = messages.sequence_before(self.state.term)
-        progress = Progress(next_index=self.log.last_index + 1, now_ms=contact_ms, acked_sequence=acked_sequence)
+        progress = Progress(next_index=next_index, now_ms=contact_ms, acked_sequence=acked_sequence)
         # An unbound disk may hold another group's log, which a node of release 0.2.0 or older would overwrite. Its
         # replies do not count, so no probe follows until the binding replaces this progress.
         progress.probe_sent = needs_binding(self.configuration, peer)

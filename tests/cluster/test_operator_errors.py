@@ -1,7 +1,7 @@
 """Tests that operator mistakes and accidents are harmless or produce a short error message.
 
 The commands must find every running node of their cluster, and must never act on a node of another cluster. All
-tests except the last use stub nodes. A command that a test interrupts runs in a subprocess.
+tests except the last two use stub nodes. A command that a test interrupts runs in a subprocess.
 """
 
 import errno
@@ -443,11 +443,28 @@ def test_nodes_with_empty_disks_do_not_bootstrap_an_existing_group(combined):
         shutil.rmtree(home.root / "combined" / node_id / "data")
 
     backend = surroundings.backend(home.cluster())
-    joins = {node.id: backend.node_environ(node).get("MUFAKAT_JOIN") for node in backend.topology.nodes}
     start_nodes(surroundings, ["node2", "node3"])
+    # The waiting nodes now have empty logs, which are no data.
+    joins = {node.id: backend.node_environ(node).get("MUFAKAT_JOIN") for node in backend.topology.nodes}
 
     assert joins == {"node1": None, "node2": "true", "node3": "true"}
     _, answer = call(combined.port("node2"), "/readyz")
     assert answer["ok"] is False
     with pytest.raises(Conflict, match="Only some nodes are running"):
         up(surroundings, UpOptions())
+
+
+def test_home_remembers_the_members_until_each_has_replied_that_it_is_empty(combined):
+    """The disk of node1 could be only unmounted."""
+    surroundings, folder = combined.surroundings, combined.surroundings.home.root / "combined"
+    listed = folder / "cluster-id.lock"
+    wait_until(lambda: listed.exists() and "node1" in listed.read_text())
+    down(surroundings, wipe=False)
+    for data in folder.glob("*/data"):
+        shutil.rmtree(data)
+
+    start_nodes(surroundings, ["node2", "node3"])
+    wait_until(lambda: "may still exist on node1" in str(call(combined.port("node2"), "/readyz")))
+    start_nodes(surroundings, ["node1"])
+
+    wait_until(lambda: call(combined.port("node2"), "/readyz")[1]["ok"])

@@ -1,7 +1,10 @@
-"""Tests what nodes with empty disks do under MUFAKAT_BOOTSTRAP and MUFAKAT_REPLACE_EMPTY."""
+"""Tests what nodes with empty or reverted disks do under MUFAKAT_BOOTSTRAP and MUFAKAT_REPLACE_EMPTY."""
+
+from copy import deepcopy
 
 import pytest
 
+from mufakat_server.raft.core import founding
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.simulation.test_world import acquire, ask
@@ -217,3 +220,145 @@ def test_added_member_with_data_prevents_a_new_group():
         world.sleep(10)
 
         assert "no leader that could admit it" in replica(world, "n1").not_ready_reason
+
+
+# A second group
+
+
+def entries_of(world, name):
+    log = replica(world, name).core.log
+    return [log.entry(index) for index in range(log.first_index, log.last_index + 1)]
+
+
+def wait_ready(world, *names):
+    def is_ready(name):
+        return world.nodes[name].is_serving and replica(world, name).status().ready
+
+    world.until(lambda: all(map(is_ready, names)), 30, f"{', '.join(names)} are ready")
+
+
+@pytest.mark.parametrize(("old_has_identity", "new_has_identity"), [(True, True), (False, True), (False, False)])
+def test_new_group_never_overwrites_the_survivor(old_has_identity, new_has_identity, monkeypatch):
+    """n3 has never run in the old group, so the survivor does not know its disk."""
+
+    def create(names, has_identity):
+        with monkeypatch.context() as patch:
+            if not has_identity:
+                patch.setattr(founding, "first_configuration", lambda raft: None)
+            wipe(world, *names)
+            wait_ready(world, *names)
+
+    with lock_world() as world:
+        world.nodes["n3"].lose_disk()
+        create(("n1", "n2"), old_has_identity)
+        acquire(world, "n2")
+        world.sleep(0.1)
+        before = entries_of(world, "n2")
+        world.nodes["n2"].kill()
+        create(("n1", "n3"), new_has_identity)
+
+        world.nodes["n2"].start()
+        for leader in ("n1", "n3"):
+            world.run(ask(f"{world.url('n1')}/admin/transfer_leader", {"to": leader}))
+            acquire(world, leader, leader)
+            world.sleep(5)
+
+            assert entries_of(world, "n2") == before
+            assert "To keep the data of n2, stop all nodes" in replica(world, "n2").status().not_ready_reason
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_founders_agree_on_one_identity_if_the_first_leader_crashes(is_stored):
+    with lock_world() as world:
+        wipe(world, *world.nodes)
+        world.loop.run_while(lambda: world.leader("lock") is None, world.loop.now_us + 10_000_000)
+        first = world.leader("lock")
+        world.isolate(first.name)
+        world.sleep(0.1 * is_stored)
+        first.power_off()
+        others = [name for name in world.nodes if name != first.name]
+        acquire(world, others[0])
+
+        world.heal()
+        wait_bound(world)
+
+        assert len({replica(world, name).life for name in world.nodes}) == 1
+        assert not acquire(world, first.name, client_id="another")["ok"]
+
+
+@pytest.mark.parametrize(("wiped", "survivors"), [("n1 n2", "n3"), ("n1 n2 n3", "n4 n5")])
+def test_evidence_of_the_group_outlasts_the_survivors_and_a_restart(wiped, survivors):
+    wiped, survivors = wiped.split(), survivors.split()
+    with lock_world(nodes=len(wiped + survivors)) as world:
+        wipe(world, *wiped)
+        world.sleep(2)
+        for node in world.nodes.values():
+            node.power_off()
+        for name in wiped:
+            world.nodes[name].heal()
+        world.sleep(8)
+
+        assert not any(replica(world, name).admitted for name in wiped)
+        reason = replica(world, "n1").not_ready_reason
+        assert all(f"`mufakat {command}" in reason for command in ("recover", "restore", "down --wipe"))
+        wipe(world, *world.nodes)
+        world.until_all_serve()
+
+
+def test_two_lost_disks_of_five_are_both_replaced():
+    with lock_world(nodes=5, bootstrap="all", replace_empty="true") as world:
+        acquire(world, "n1")
+
+        wipe(world, "n2", "n4")
+
+        wait_bound(world, 5)
+        assert not acquire(world, "n4", client_id="another")["ok"]
+
+
+# A disk that went back in time
+
+
+def revert_a_follower(world):
+    """Returns the names of the leader and of the follower, which now lacks the lock A."""
+    wait_bound(world)
+    leader = world.leader("lock").name
+    node = next(node for name, node in world.nodes.items() if name != leader)
+    earlier = deepcopy(node.disk.root)
+    acquire(world, leader)
+    world.sleep(0.1)
+    node.kill()
+    node.disk.root = earlier
+    node.start()
+    return leader, node.name
+
+
+def test_reverted_follower_keeps_its_log_and_stays_out_until_it_is_added_again():
+    with lock_world() as world:
+        leader, name = revert_a_follower(world)
+        world.sleep(3)
+        assert dict(replica(world, leader).status().replication_lags)[name] > 0
+        for node in world.nodes.values():
+            node.kill()
+        world.heal()
+        world.sleep(6)
+
+        reason = replica(world, name).status().not_ready_reason
+        assert "went back in time" in reason and f"`mufakat member remove {name}`" in reason
+        assert entries_of(world, name)
+        for change in ({"remove": {"id": name}}, {"add": {"id": name, "address": world.address(name)}}):
+            world.run(ask(f"{world.url(leader)}/admin/members", change))
+        wait_bound(world)
+        world.nodes[leader].kill()
+        assert not acquire(world, name, client_id="another")["ok"]
+
+
+def test_reverted_follower_is_replaced_with_the_setting():
+    with lock_world(replace_empty="true") as world:
+        before = {replica(world, name).incarnation for name in world.nodes}
+        leader, name = revert_a_follower(world)
+
+        wait_bound(world)
+
+        assert replica(world, name).incarnation not in before
+        world.nodes[leader].kill()
+        assert not acquire(world, name, client_id="another")["ok"]

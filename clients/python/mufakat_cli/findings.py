@@ -187,7 +187,9 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
         has_begun = any(member.known and member.known.last_index for member in voters)
         here = [member for member in voters if member.state != "away"]
         lost = [member.node for member in here if not member.known or (has_begun and not member.known.last_index)]
-        if waiting := next((member.why for member in hosts if "MUFAKAT_BOOTSTRAP" in member.why), ""):
+        # If no running node has data, only the reasons tell a group that was lost from a new one.
+        hints = ("MUFAKAT_BOOTSTRAP",) if has_begun else ("MUFAKAT_BOOTSTRAP", "`mufakat recover")
+        if waiting := next((member.why for member in hosts if any(hint in member.why for hint in hints)), ""):
             yield Finding(f"`{group}` rejects all requests: {waiting}.")
         elif voters and 2 * (len(here) - len(lost)) <= len(voters):
             count = len(voters)
@@ -257,8 +259,9 @@ def _not_ready(
             continue
         if member.node in responses and member.group in responses[member.node].needed_releases:
             continue
-        # `_leaders` already reports a group without a leader, but not a wrong node id as its cause.
-        if (member.state == "unready" and leader_of(members, member.group)) or "MUFAKAT_NODE_ID" in member.why:
+        # `_leaders` already reports a group without a leader, but not these causes of it.
+        is_cause = "MUFAKAT_NODE_ID" in member.why or "went back in time" in member.why
+        if (member.state == "unready" and leader_of(members, member.group)) or is_cause:
             groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")

@@ -12,7 +12,7 @@ from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import NoResponse, Site
 from mufakat_server.raft.admission.messages import JoinRequest
-from mufakat_server.raft.admission.reasons import other_disk
+from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
 from tests.library.scripted import scripted
 from tests.raft.storage.builders import segments
 from tests.raft.storage.test_dump import filled
@@ -196,6 +196,14 @@ def test_wiped_node_gets_no_advice_to_wait():
     assert found.what.startswith("b is not ready for `lock`, `queue`: its data directory is not the one")
     assert "`mufakat member remove b`" in found.what
     assert found.advice == ""
+
+
+@pytest.mark.parametrize(("why", "last_index"), [(GROUP_EXISTS, 0), (reverted(""), 9)], ids=["lost", "reverted"])
+def test_cause_is_reported_although_the_group_has_no_leader(why, last_index):
+    waiting = status(leader=None, not_ready={"lock": why})
+    waiting["groups"]["lock"]["last_index"] = last_index
+
+    assert why in findings(default=waiting, c=AWAY)
 
 
 TOO_NEW = status(groups={}, too_new={"lock": "a release that supports log version 9"}, not_ready={"lock": "too new"})

@@ -9,7 +9,18 @@ from mufakat_server.raft.core.membership import with_member_details
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 from mufakat_server.raft.core.types import HardState
 from tests.raft.core.joining_walk import PLANTED, Broken, Walk
-from tests.raft.core.replica import THREE, Disk, Replica, acknowledge_all, entries, settled_leader, vote_request
+from tests.raft.core.replica import (
+    THREE,
+    Disk,
+    Replica,
+    acknowledge,
+    acknowledge_all,
+    entries,
+    heartbeat,
+    refuse,
+    settled_leader,
+    vote_request,
+)
 
 # Binding
 
@@ -95,6 +106,31 @@ def test_only_an_empty_node_is_admitted(disk) -> None:
 
     with pytest.raises(AssertionError):
         node.core.admit(2, "b", node.now_ms)
+
+
+# A disk that went back in time
+
+
+def test_rejection_of_a_request_from_before_the_acknowledgement_proves_no_loss() -> None:
+    """The second request overtook the first, and its rejection arrived last."""
+    leader = settled_leader()
+    leader.propose(b"x")
+    leader.propose(b"y")
+    first, second = leader.sent(AppendEntries, "b")
+
+    leader.receive(acknowledge(first), refuse(second, 1, 1))
+
+    assert (leader.core.progress["b"].is_reverted, leader.core.progress["b"].match_index) == (False, 2)
+
+
+def test_follower_that_rejects_what_it_has_acknowledged_counts_no_more() -> None:
+    leader = settled_leader()
+
+    leader.receive(refuse(heartbeat(leader, "b")[0], 0, 0))
+    for _ in range(20):
+        leader.receive(*map(acknowledge, heartbeat(leader, "b")))
+
+    assert not leader.leads
 
 
 # Randomized tests

@@ -11,9 +11,12 @@ from mufakat_server.raft.storage.incarnation import (
     INCARNATION_NAME,
     LIFE_NAME,
     load_life,
+    load_standing,
+    save_joining,
     save_life,
     take_incarnation,
 )
+from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.raft.storage.record import MalformedBody, decode_meta, encode_meta
 from tests.raft.storage.builders import meta, segments
 
@@ -86,3 +89,16 @@ def test_snapshot_metadata_round_trips_and_is_rejected_if_truncated(whole: Snaps
                 decode_meta(body[:length])
     with pytest.raises(MalformedBody):
         decode_meta(encode_meta(AGREED) + b"\0")
+
+
+@pytest.mark.parametrize("joining", ["empty", "reverted"])
+def test_reason_to_join_is_read_from_its_file_and_an_identity_needs_its_entry(tmp_path: Path, joining: str) -> None:
+    open_and_take(tmp_path)
+    (tmp_path / "JOINING").write_text(f"{joining}\n")
+    save_life(tmp_path, LIFE)
+
+    before = load_standing(tmp_path, read_directory(tmp_path))
+    save_joining(tmp_path, "")
+
+    assert (before.joining, before.life) == (joining, "")
+    assert load_standing(tmp_path, read_directory(tmp_path)).joining == ""
