@@ -68,7 +68,7 @@ class LeaderAppendOnly(Observer):
 
 
 class FirstEntryIsNoop(Observer):
-    """The first entry that a leader appends in its term is a no-op (paper 8)."""
+    """The first entry that a leader appends in its term is a no-op (paper 8), unless it creates the group."""
 
     section = "paper 8, known bug 39"
 
@@ -77,7 +77,8 @@ class FirstEntryIsNoop(Observer):
         if core.state.role is not Role.LEADER:
             return
         entry = core.log.entry(core.term_start_index)
-        if entry.kind is not EntryKind.NOOP or entry.term != core.state.term:
+        creates_group = entry.index == 1 and entry.kind is EntryKind.CONFIGURATION
+        if not (entry.kind is EntryKind.NOOP or creates_group) or entry.term != core.state.term:
             self.fail(f"{node.id} began term {core.state.term} with {entry}")
 
 
