@@ -1,14 +1,14 @@
 """Does the I/O for `raft.admission`: sends and answers join requests, and stores what a node learns from them."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 from random import Random
 
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.timers import aligned
 
 from .admission import answers
@@ -80,7 +80,6 @@ class Joining:
 
     Args:
         directory: the group's data directory.
-        members_file: a file that all nodes share, in which the leader lists the members that have data.
         ask: sends a join request to another node.
         knows_lives: returns True if a peer is connected and its release supports group identities.
         announce: tells the peers a new incarnation of the directory.
@@ -99,12 +98,14 @@ class Joining:
         knows_lives: Callable[[NodeId], bool],
         announce: Callable[[str], None],
         begin_version0: Callable[[], Awaitable[None]],
-        members_file: Path | None = None,
         wall_us: Callable[[], int] = wall_us,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
         self._node = node
-        self._directory, self._members_file, self._files = directory, members_file, files
+        self._founders = settings.founders
+        self._directory, self._files = directory, files
+        self._members_file = Path(settings.members_file) if settings.members_file else None
+        self._sparse_log = SparseLog(logger)
         self._ask = ask
         self._knows_lives = knows_lives
         self._announce = announce
@@ -129,7 +130,7 @@ class Joining:
                 self._report(self._applicant.reason)
             except OSError as error:
                 pause_s = CHECK_SECONDS
-                self._report(f"could not read or save what this node knows about its group: {error}")
+                self._report(f"could not save what this node knows about its group: {error}")
             await asyncio.sleep(pause_s)
 
     async def _step(self) -> float:
@@ -143,13 +144,20 @@ class Joining:
             is_settled = node.core.state.leader != NO_NODE and founding.has_group(node.core)
             return aligned(CHECK_SECONDS) if is_settled else ASK_SECONDS
         if self._members_file is not None and not node.core.log.last_index:
-            applicant.recorded = await asyncio.to_thread(load_members, self._members_file, files=self._files)
+            applicant.recorded = await self._recorded_members(self._members_file)
         start = applicant.on_replies(await self._ask_all(given))
         await self._save_standing()
         if start is not None and not node.core.standing.is_admitted:
             await self._start(start)
         is_waiting = applicant.reason or applicant.is_bound or node.core.state.leader == NO_NODE
         return CHECK_SECONDS if is_waiting and node.core.log.last_index and not node.leads else ASK_SECONDS
+
+    async def _recorded_members(self, path: Path) -> Mapping[NodeId, str]:
+        try:
+            return await asyncio.to_thread(load_members, path, files=self._files)
+        except OSError:
+            # The file exists, so some initial member may have data. A leader can still admit this node.
+            return self._founders
 
     async def _start(self, reply: JoinReply) -> None:
         node = self._node
@@ -180,6 +188,7 @@ class Joining:
         """Makes the decisions about this disk durable. Raises OSError."""
         standing = self._node.core.standing
         if (incarnation := standing.incarnation) != self._saved_incarnation:
+            # This comes first, because only the new incarnation stops the disk from counting after a crash.
             self._announce(incarnation)
             await asyncio.to_thread(save_incarnation, self._directory, incarnation, files=self._files)
             self._saved_incarnation = incarnation
@@ -200,10 +209,10 @@ class Joining:
             committed = core.configurations.at(core.log.commit_index)
             members = {id: committed.address_of(id) for id, _ in committed.incarnations}
             if members != self._saved_members:
-                self._saved_members = members
                 await asyncio.to_thread(save_members, self._members_file, members, files=self._files)
+                self._saved_members = members
         except OSError as error:
-            logger.warning("could not save the group's identity or members", group=node.group, error=str(error))
+            self._sparse_log.warning("could not save the identity or the members", group=node.group, error=str(error))
 
     def _report(self, reason: str) -> None:
         if reason and reason != self._node.not_ready_reason:

@@ -4,10 +4,9 @@ from ..config import NodeConfig
 from ..core import founding, voter_liveness
 from ..core.raft import RaftCore
 from ..core.types import NodeId, Role
-from ..group_identity import UNKNOWN_LIFE, is_life
+from ..group_identity import UNKNOWN_LIFE
 from ..peer_messages import ADD, BIND, REMOVE, MemberChange
 from . import reasons, trust
-from .applicant import record_evidence
 from .messages import ADMITTED, EMPTY, OTHER_LIFE, REFUSED, REVERTED, WAIT, JoinReply, JoinRequest
 
 #: A member with a lost disk counts as running for this long after its last join request.
@@ -19,8 +18,6 @@ def decide(core: RaftCore, request: JoinRequest, life: str, config: NodeConfig) 
     identity of the requester's data."""
     trust.meet(core, request.node, request.incarnation, life)
     if not founding.has_group(core):
-        if is_life(life):
-            record_evidence(core)
         return wait(core) if core.standing.joining else JoinReply(EMPTY, core.state.term)
     if trust.is_foreign(core, request.node, request.incarnation, life):
         reason = reasons.other_life(config.group, request.node, life, core.id, trust.reported_life(core))

@@ -39,9 +39,11 @@ class JoinSettings:
     bootstrap: str = "majority"
     #: If True, a new disk asks the leader to add it. A removed node with its old disk does not.
     joins_itself: bool = False
+    #: A file that all nodes share, in which the leader lists the members that have data, or "".
+    members_file: str = ""
 
 
-def record_evidence(core: RaftCore) -> None:
+def _record_evidence(core: RaftCore) -> None:
     """Records that the group exists. This disk, which has no data of it, then never helps to create it again."""
     core.standing.joining, core.standing.may_found = core.standing.joining or EMPTY, False
     if not core.log.last_index and core.state.role is not Role.FOLLOWER:
@@ -64,7 +66,7 @@ class Applicant:
         self._new_incarnation = new_incarnation
         #: The reason why this node cannot take part in the group, or "".
         self.reason = reasons.reverted("") if core.standing.joining == REVERTED else ""
-        #: The members that had data according to a file that all nodes share. A new group needs their replies.
+        #: The members that had data according to `members_file`. A new group needs their replies.
         self.recorded: Mapping[NodeId, str] = {}
         #: The leader's id and address, as reported by peers.
         self._hint: tuple[NodeId, str] = (NO_NODE, "")
@@ -127,7 +129,7 @@ class Applicant:
             self.reason = reasons.reverted("")
             return None
         if not founding.has_group(core) and any(reply.proves_group for reply in replies.values()):
-            record_evidence(core)
+            _record_evidence(core)
         admitting = max(_with(replies, ADMITTED), key=lambda reply: reply.term, default=None)
         if core.log.last_index:
             self.reason = self._why_rejected(replies)
@@ -135,6 +137,9 @@ class Applicant:
         self.reason = "" if admitting else self._why_no_founder(replies)
         if admitting or self.reason:
             return admitting
+        if not standing.may_found:
+            # A node that has left since its request may return with another disk.
+            standing.empty_disks = {id: reply.incarnation for id, reply in replies.items() if reply.incarnation}
         standing.may_found, self._leader_seen_ms = True, core.now_ms
         return JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
 
@@ -149,7 +154,7 @@ class Applicant:
             has_leader = any(reply.leader for reply in replies.values())
             return reasons.ADMISSION_PENDING if has_leader else reasons.GROUP_EXISTS
         if silent := sorted(self.recorded.keys() - replies.keys() - {id}):
-            return reasons.recorded_members(silent)
+            return reasons.recorded_members(silent, settings.members_file)
         silent = sorted(settings.founders.keys() - replies.keys() - {id})
         if settings.bootstrap == "backup":
             return reasons.backup_needs(silent) if silent else reasons.WAITS_FOR_BACKUP

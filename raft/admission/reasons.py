@@ -8,8 +8,8 @@ from .messages import JoinRequest
 
 WAYS_OUT = (
     "Start the nodes that have the data. If a majority of the disks is lost, run `mufakat recover DIR` on a "
-    "remaining disk, or `mufakat restore FILE`. To start empty on purpose, stop all nodes and delete all their data, "
-    "as `mufakat down --wipe` and `docker compose down --volumes` do"
+    "remaining disk, or `mufakat restore FILE`. To start empty on purpose, stop all nodes and then delete all their "
+    "data: `mufakat down --wipe`, `docker compose down --volumes`, or `helm uninstall` and `kubectl delete pvc`"
 )
 GROUP_EXISTS = f"this node has no data, and the group exists but has no leader that could admit it. {WAYS_OUT}"
 ADMISSION_PENDING = "this node has no data, and waits until the leader admits it"
@@ -25,8 +25,11 @@ JOIN_FORBIDS = (
 )
 
 
-def recorded_members(silent: Sequence[NodeId]) -> str:
-    return f"this node has no data, and the group may still exist on {', '.join(silent)}. {WAYS_OUT}"
+def recorded_members(silent: Sequence[NodeId], file: str) -> str:
+    return (
+        f"this node has no data, and the group may still exist on {', '.join(silent)}. {WAYS_OUT}. If no disk is "
+        f"left, delete {file}"
+    )
 
 
 def backup_needs(silent: Sequence[NodeId]) -> str:
@@ -62,8 +65,11 @@ def replaced_later(request: JoinRequest, absent: Sequence[NodeId]) -> str:
 
 
 def reverted(refusal: str) -> str:
-    cause = "its disk went back in time, for example to a snapshot of the machine"
-    return f"{cause}: {refusal or 'it does not vote until a leader has added it again'}"
+    advice = refusal or (
+        "it does not vote until a leader has added it again. If there is no leader, start all other nodes. If they "
+        "are no majority, run `mufakat recover DIR` on the newest disk"
+    )
+    return f"its disk went back in time, for example to a snapshot of the machine: {advice}"
 
 
 def other_life(group: str, node: NodeId, life: str, peer: NodeId, peer_life: str) -> str:

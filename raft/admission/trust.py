@@ -59,8 +59,8 @@ def _is_of_this_group(core: Server, peer: NodeId, incarnation: str, life: str) -
     if not founding.has_group(core):
         # A restored or older group counts unbound disks, so an empty disk must stay out until it is admitted.
         is_safe = life.startswith((ANY_LIFE, DRAFT_PREFIX)) or is_founded(life)
-        is_older_founder = life == UNKNOWN_LIFE and core.standing.empty_disks.get(peer) == incarnation
-        return is_safe or is_older_founder or core.standing.is_admitted
+        # The stored vote names the leader that has admitted this node, or a founder of an older release.
+        return is_safe or core.standing.is_admitted or peer == core.state.vote
     own = founding.committed_life(core)
     if life.startswith(DRAFT_PREFIX):
         return life == DRAFT_PREFIX + own

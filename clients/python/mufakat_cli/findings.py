@@ -59,6 +59,8 @@ _ADVICE = (
     ("snapshot", "The node recovers automatically. If this takes long, see `mufakat logs {node}`."),
     ("learner", "Wait until it has caught up."),
 )
+#: A part of the reason of a node that was started from an old copy of its disk.
+_REVERTED = "went back in time"
 #: Advice for a group that has lost a majority of its disks.
 _RECOVER = (
     "Reattach a lost disk if you can. Otherwise use `mufakat recover` with a remaining disk, or `mufakat restore` "
@@ -187,6 +189,7 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
         has_begun = any(member.known and member.known.last_index for member in voters)
         here = [member for member in voters if member.state != "away"]
         lost = [member.node for member in here if not member.known or (has_begun and not member.known.last_index)]
+        lost += [member.node for member in here if _REVERTED in member.why and member.node not in lost]
         # If no running node has data, only the reasons tell a group that was lost from a new one.
         hints = ("MUFAKAT_BOOTSTRAP",) if has_begun else ("MUFAKAT_BOOTSTRAP", "`mufakat recover")
         if waiting := next((member.why for member in hosts if any(hint in member.why for hint in hints)), ""):
@@ -260,7 +263,7 @@ def _not_ready(
         if member.node in responses and member.group in responses[member.node].needed_releases:
             continue
         # `_leaders` already reports a group without a leader, but not these causes of it.
-        is_cause = "MUFAKAT_NODE_ID" in member.why or "went back in time" in member.why
+        is_cause = "MUFAKAT_NODE_ID" in member.why or _REVERTED in member.why
         if (member.state == "unready" and leader_of(members, member.group)) or is_cause:
             groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
     for (node, why), named in groups.items():

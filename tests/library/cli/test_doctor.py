@@ -203,7 +203,10 @@ def test_cause_is_reported_although_the_group_has_no_leader(why, last_index):
     waiting = status(leader=None, not_ready={"lock": why})
     waiting["groups"]["lock"]["last_index"] = last_index
 
-    assert why in findings(default=waiting, c=AWAY)
+    found = findings(default=waiting, c=AWAY)
+
+    assert why in found
+    assert "`lock` rejects all requests" in found
 
 
 TOO_NEW = status(groups={}, too_new={"lock": "a release that supports log version 9"}, not_ready={"lock": "too new"})

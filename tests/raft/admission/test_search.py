@@ -19,7 +19,7 @@ ANY_DISK = Bug("a node id means any disk", "raft.core.standing:Standing.owns", "
 FORGETS = Bug(
     "evidence counts for one round only",
     "raft.admission.applicant:Applicant.on_replies",
-    "record_evidence(core)",
+    "_record_evidence(core)",
     "return next(iter(_with(replies, ADMITTED)), None)",
 )
 

@@ -113,18 +113,19 @@ class LocalBackend(Backend):
         if node.id in self.topology.added:
             return True
         others = [other for other in self.topology.nodes if other.groups == node.groups and other != node]
+        # A first entry alone is no data: the first start may have been interrupted before that entry was committed.
         return any(
-            not self._has_data(node, group) and any(self._has_data(other, group) for other in others)
+            not self._has_entry(node, group, 1) and any(self._has_entry(other, group, 2) for other in others)
             for group in node.groups
         )
 
-    def _has_data(self, node: Node, group: str) -> bool:
+    def _has_entry(self, node: Node, group: str, index: int) -> bool:
+        """Returns True if the node's log reaches `index`, or has a committed group identity."""
         directory = self.data_dir(node) / group
         if not any(directory.glob("*.wal")):
             return False
         try:
-            # A waiting node has an empty log. Most other directories have an identity, and need not be read.
-            return (directory / LIFE_NAME).exists() or read_directory(directory).last_index > 0
+            return (directory / LIFE_NAME).exists() or read_directory(directory).last_index >= index
         except (StorageError, OSError):
             # A running node may be writing the log. It tells its peers itself whether it has data.
             return not self.process_of(node).is_running
