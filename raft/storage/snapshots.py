@@ -198,9 +198,10 @@ class Snapshots:
         try:
             part.file.sync()
         except OSError as error:
+            # The kernel may keep the unwritten pages as clean. A resumed transfer would take them for durable.
+            self._drop_part()
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
-            self._drop_part()
             raise DiskFull(str(error)) from error
         try:
             info = inspect(self._files, part.path)

@@ -174,6 +174,21 @@ def test_directory_is_unlocked_after_an_error_while_opening() -> None:
     storage.close()
 
 
+def test_received_snapshot_is_not_resumed_after_a_failed_sync() -> None:
+    """The bytes may be only in the page cache, and a second sync would not write them."""
+    files = PowerLossFiles()
+    storage, _ = opened(files)
+    content, snapshot_id = snapshot_of(meta(9, 2))
+    storage.receive_snapshot(snapshot_id, 0, content, crc32(content))
+    files.before = Fault(0, errno.EIO, ("sync",))
+
+    with pytest.raises(OSError):
+        storage.finish_snapshot(snapshot_id)
+
+    assert storage.received_bytes(snapshot_id) == 0
+    storage.close(seal=False)
+
+
 @pytest.mark.parametrize("finds", ["preallocate", "sync"])
 def test_received_snapshot_that_does_not_fit_is_removed(finds: str) -> None:
     """The partial file would take space from the log. Some filesystems report ENOSPC only at the sync. That is not
