@@ -11,6 +11,7 @@ from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, MEETINGS, OBSERVATIONS, SITUATIONS
 from tests.simulation.large_commits import LARGE_COMMITS
+from tests.simulation.lost_majority import LOST_MAJORITIES, RARE_LOST_MAJORITIES
 from tests.simulation.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
 from tests.simulation.plan import FAULT_WEIGHTS, MODES, OUTSIDE_OF_LEASES, SERVICES, Plan
 from tests.simulation.planted import CORE, load_bugs
@@ -85,6 +86,8 @@ def main() -> int:
     elif group:
         faults = [f"fault: {kind}" for kind in FAULT_WEIGHTS if kind not in OUTSIDE_OF_LEASES]
         common, rare = [*faults, *(MEETINGS if arguments.mixed else (*OBSERVATIONS, *LARGE_COMMITS))], ()
+    else:
+        common, rare = [*common, *LOST_MAJORITIES], (*rare, *RARE_LOST_MAJORITIES)
     return report(partial(run_seed, left_out=skipped, group=group), common=common, rare=rare, seeds_per_process=1)
 
 

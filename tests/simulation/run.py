@@ -7,6 +7,8 @@
     equal     all replicas reach the same applied index and the same state
     stopped   all nodes receive the stop signal and must exit cleanly
     judged    the histories of the clients are checked
+
+Some seeds continue with the phases of `tests.simulation.lost_majority`.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ from tests.simulation.lock_scenarios import (
     host_sleeps_while_a_lock_is_held,
     node_dies_while_its_client_waits,
 )
+from tests.simulation.lost_majority import run_lost_majority
 from tests.simulation.mixed.workload import Workload
 from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
@@ -453,6 +456,8 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
             run.payloads.applied() if run.payloads else nullcontext(),
         ):  # fmt: skip
             run.run()
+            if not group:
+                run_lost_majority(run)
     except WorldFailed as error:
         outcome.failure = str(error)
     except Exception as error:
