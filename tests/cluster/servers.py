@@ -44,9 +44,9 @@ class Servers:
         variables = {f"MUFAKAT_{name.upper()}": text for name, text in settings.items()}
         return {"PATH": os.environ["PATH"], **NO_PUBLIC_CAS, **variables}
 
-    def start(self, *ids: str) -> None:
+    def start(self, *ids: str, command: tuple[str, ...] = COMMAND) -> None:
         for id in ids:
-            self.processes[id] = subprocess.Popen([*COMMAND, "serve"], env=self.environ(id))
+            self.processes[id] = subprocess.Popen([*command, "serve"], env=self.environ(id))
 
     def kill(self, *ids: str) -> None:
         for process in [self.processes.pop(id) for id in ids]:

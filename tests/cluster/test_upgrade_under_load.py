@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 #: Each release and its log version. The nodes of `8ce8e026` exchange writes with the leader's writer of another
 #: release. After `b5d9ecf4`, the writes change from `services.protocols.redis.writes.optimistic` to that writer.
-RELEASES = {"b5d9ecf4": 8, "8ce8e026": 9}
+RELEASES = {"b5d9ecf4": 8, "8ce8e026": 9, "8ea5b5b5": 14}
 SCRIPT = "redis.call('rpush', KEYS[1], ARGV[1]) return redis.call('incr', KEYS[2])"
 #: Each write returns its position among the writes of its key.
 WRITES = {

@@ -1,4 +1,4 @@
-"""Upgrades real nodes of the last release while a backlog of large payloads waits, and rolls the upgrade back."""
+"""Upgrades real nodes of a release while a backlog of large payloads waits, and rolls the upgrade back."""
 
 from dataclasses import replace
 
@@ -12,21 +12,26 @@ from tests.released.checkout import check_out
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-RELEASE, RELEASE_VERSION = "8ce8e026", 9
+#: Each release and its log version.
+RELEASES = {"8ce8e026": 9, "8ea5b5b5": 14}
+#: The first log version that keeps payloads in files.
+PAYLOAD_FILES_VERSION = 14
 #: Each step sends this many messages of 10 kB. That is more than one snapshot interval and the retained log.
 STEP = 300
-SETTINGS = {"MUFAKAT_SNAPSHOT_BYTES": str(1 << 20), "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
+SNAPSHOT_BYTES = 1 << 20
+SETTINGS = {"MUFAKAT_SNAPSHOT_BYTES": str(SNAPSHOT_BYTES), "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
 
 
 def text(number):
     return f"{number:010}" * 1000
 
 
-def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path):
-    check_out(RELEASE, released_code := tmp_path / "old")
+@pytest.mark.parametrize("release", RELEASES)
+def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path, release):
+    check_out(release, released_code := tmp_path / "old")
     settings = [f"{name}={value}" for name, value in SETTINGS.items()]
     old_command = ("env", *settings, "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(released_code)}", *COMMAND, "serve")
-    sent = []
+    sent, had_files = [], RELEASES[release] >= PAYLOAD_FILES_VERSION
 
     def send(node_id):
         for _ in range(STEP // 20):
@@ -50,17 +55,20 @@ def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path):
     with running_cluster(tmp_path / "home", serve_command=old_command) as old:
         new_command = ("env", *settings, *COMMAND, "serve")
         new = replace(old, surroundings=replace(old.surroundings, serve_command=new_command))
-        wait_until(lambda: versions() == {RELEASE_VERSION})
+        wait_until(lambda: versions() == {RELEASES[release]})
         for cluster in (new, old):
             for node_id in NODES[:2]:
                 restart(cluster, node_id)
             send(NODES[0])
-            assert (versions(), payload_bytes()) == ({RELEASE_VERSION}, [0, 0, 0])
+            assert versions() == {RELEASES[release]}
+            assert [size > 0 for size in payload_bytes()] == [had_files] * 3
 
         for node_id in NODES:
             restart(new, node_id)
         wait_until(lambda: versions() == {KNOWN})
-        wait_until(lambda: min(payload_bytes()) > 10_000 * len(sent))
+        # The change to payload files causes a snapshot. Without it, the latest payloads are only in the log.
+        in_log_bytes = SNAPSHOT_BYTES if had_files else 0
+        wait_until(lambda: min(payload_bytes()) > 10_000 * len(sent) - in_log_bytes)
 
         assert replicas_agree(new.ports(), "queue")
         received, body = [], {"queue": "q", "max": 100, "visibility": 600}

@@ -1,0 +1,164 @@
+"""Tests how real nodes of 0.2.0 and of this code create, join and protect a group (raft/admission/DESIGN.md).
+
+0.2.0 gives a group its identity only when all members are connected. A group of two out of three nodes has none.
+"""
+
+import pytest
+
+from bench.checkout import code_path
+from mufakat_server.raft.storage.reading import read_directory
+from tests.cluster.servers import Servers
+from tests.cluster.tools import COMMAND, is_ready, wait_until
+from tests.released.checkout import check_out
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+nightly = pytest.mark.nightly
+
+RELEASE = "8ea5b5b5"
+NODES = ("n1", "n2", "n3")
+
+
+@pytest.fixture(scope="module")
+def commands(tmp_path_factory):
+    """The `mufakat` commands of 0.2.0 and of this code."""
+    check_out(RELEASE, code := tmp_path_factory.mktemp("release") / "code")
+    return {"old": ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(code)}", *COMMAND), "new": COMMAND}
+
+
+@pytest.fixture
+def servers(tmp_path):
+    with Servers(tmp_path, groups="queue", join_as="") as made:
+        yield made
+
+
+@pytest.fixture
+def without_identity(servers, commands):
+    """n1 and n2 run 0.2.0 and hold the message "first". n3 has never run."""
+    servers.start("n1", "n2", command=commands["old"])
+    servers.wait_ready("n1", "n2")
+    wait_bound(servers, "n1", "n2")
+    send(servers, "n1", "first")
+    assert lives(servers, "n1", "n2") == {None}
+
+
+def send(servers, id, payload):
+    servers.ask(id, "/queue/enq", {"queue": "q", "value": payload})
+
+
+def payloads(servers, id):
+    return [each["payload"]["value"] for each in servers.ask(id, "/queue/peek?queue=q")["messages"]]
+
+
+def status(servers, id):
+    return servers.ask(id, "/status")["groups"]["queue"]
+
+
+def lives(servers, *ids):
+    return {status(servers, id)["life"] for id in ids}
+
+
+def wait_bound(servers, *ids):
+    def bound_voters():
+        members = servers.ask(ids[0], "/admin/members")["groups"]["queue"]["members"]
+        return {each["id"] for each in members if each["bound"] and each["role"] == "voter"}
+
+    wait_until(lambda: bound_voters() == set(ids), what=f"the disks of {ids} are bound")
+
+
+def has_survivor_met_leader(servers):
+    """This code rejects the leader of another group. 0.2.0 may accept its heartbeats."""
+    try:
+        found = status(servers, "n1")
+    except ConnectionError:
+        return False
+    is_informed = found["heard_commit_index"] >= status(servers, "n2")["commit_index"]
+    return is_informed or "different group identity" in found["not_ready_reason"]
+
+
+def check_one_group(servers, sent):
+    """Checks that all nodes have one identity and the messages, and that they outlive their leader."""
+    servers.wait_ready(*NODES)
+    wait_bound(servers, *NODES)
+    wait_until(lambda: None not in lives(servers, *NODES), what="all nodes have an identity")
+    assert len(lives(servers, *NODES)) == 1
+    assert [payloads(servers, id) for id in NODES] == [sent] * 3
+
+    servers.kill(wait_until(lambda: status(servers, "n1")["leader"]))
+    one, other = servers.processes
+    send(servers, one, "last")
+    assert payloads(servers, other) == [*sent, "last"]
+
+
+@pytest.mark.usefixtures("without_identity")
+@pytest.mark.parametrize("upgraded", [("n1", "n2"), pytest.param(("n1",), marks=nightly)], ids="+".join)
+def test_a_group_without_an_identity_is_upgraded_and_gets_its_third_node(servers, upgraded):
+    for id in upgraded:
+        servers.kill(id)
+        servers.start(id)
+        servers.wait_ready(id)
+        send(servers, id, id)
+    assert lives(servers, "n1", "n2") == {None}
+
+    servers.start("n3")
+
+    check_one_group(servers, ["first", *upgraded])
+
+
+@nightly
+@pytest.mark.usefixtures("without_identity")
+@pytest.mark.parametrize("release", ["old", "new"])
+def test_a_survivor_without_an_identity_keeps_its_data_when_it_meets_a_new_group(servers, commands, release):
+    servers.kill("n1")
+    servers.wipe("n2")
+    before = read_directory(servers.folder / "n1" / "queue")
+    # Only a leader of a later term could replace the survivor's entries. Each restart begins a new term.
+    for _ in range(before.hard_state.term + 1):
+        servers.kill(*servers.processes)
+        servers.start("n2", "n3")
+        servers.wait_ready("n2", "n3")
+        send(servers, "n2", "other")
+
+    # The second start also tests what the leader sends after a broken connection.
+    for _ in range(2):
+        servers.start("n1", command=commands[release])
+        wait_until(lambda: has_survivor_met_leader(servers), what="the survivor has heard of the new group")
+        send(servers, "n2", "other")
+        assert not is_ready(servers.ports["n1"])
+        servers.kill("n1")
+
+    assert set(payloads(servers, "n3")) == {"other"}
+    servers.kill("n2", "n3")
+    assert read_directory(servers.folder / "n1" / "queue").entries == before.entries
+    servers.run("n1", "recover", servers.folder / "n1", "--yes")
+    servers.start("n1")
+    servers.wait_ready("n1")
+    assert payloads(servers, "n1") == ["first"]
+
+
+@nightly
+@pytest.mark.parametrize("releases", ["old-new-old", "old-new-new", "new-old-old", "new-old-new", "new-new-old"])
+def test_a_first_start_with_mixed_releases_creates_one_group(servers, commands, releases):
+    """The follower has a long election timeout, so that the other founder writes the first entry."""
+    leader, follower, third = releases.split("-")
+    patient = ("env", "MUFAKAT_ELECTION_TIMEOUT_MIN_MS=3000", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS=4000")
+    servers.start("n1", command=commands[leader])
+    servers.start("n2", command=(*patient, *commands[follower]))
+    servers.wait_ready("n1", "n2")
+    send(servers, "n2", "first")
+
+    servers.start("n3", command=commands[third])
+
+    check_one_group(servers, ["first"])
+
+
+@nightly
+@pytest.mark.parametrize("second", ["old", "new"])
+def test_mixed_releases_create_one_group_when_all_founders_are_needed(servers, commands, second):
+    servers.settings["bootstrap"] = "all"
+
+    for id, release in zip(NODES, ("old", second, "new"), strict=True):
+        servers.start(id, command=commands[release])
+    servers.wait_ready(*NODES)
+    send(servers, "n1", "first")
+
+    check_one_group(servers, ["first"])
