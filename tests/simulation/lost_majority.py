@@ -87,7 +87,7 @@ class LogChecks:
         where, fail = f"{id}, {replica.group}", self._run.fail
         kept_life, kept_index = self.kept.get(id, (life, 0))
         if life != kept_life or log.last_index < kept_index:
-            fail(f"committed entries lost: {where} had {kept_index} of {kept_life}, and has {log.last_index} of {life}")
+            fail(f"committed entries lost: {where} had {kept_index} of {kept_life}, now {log.last_index} of {life}")
         if log.last_index and life not in self.lives:
             if not self.may_create:
                 fail(f"forbidden new group: {where} has the identity {life!r}")
@@ -160,8 +160,9 @@ class LostMajority:
         self._state = random.choice(SURVIVORS)
         (self._bootstrap,) = random.choices(tuple(BOOTSTRAPS), tuple(BOOTSTRAPS.values()))
         self._replaces_empty = random.random() < 0.5
+        minority = (len(nodes) - 1) // 2
         # Empty nodes ask only the initial members, so the survivors are among those.
-        self._survivors = random.sample(nodes[: run.plan.node_count], random.choice((1, *[(len(nodes) - 1) // 2] * 2)))
+        self._survivors = random.sample(nodes[: run.plan.node_count], random.choice((1, minority, minority)))
         self._wiped = [node for node in nodes if node not in self._survivors]
         self._client = Administrator(run, "administrator")
         self._checks = {group: LogChecks(run) for group in run.plan.groups}
