@@ -186,9 +186,13 @@ class Progress:
         if sequence <= self.matched_sequence or not 0 < rejected_index <= self.match_index:
             return False
         self.match_index, self.assumed_index, self.is_reverted = 0, meet_index, True
-        self.become_probe()
-        self.probe_sent = True
+        self.suspend()
         return True
+
+    def suspend(self) -> None:
+        """Stops sending entries to a peer whose replies do not count. A new binding replaces this object."""
+        self._enter(ProgressState.PROBE)
+        self.probe_sent = True
 
     def on_rejection(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
         """Handles a failed consistency check. `meet_index` is the best guess for the last matching index. Returns

@@ -211,9 +211,9 @@ class Server(ABC):
         """Leader: returns the initial progress for a member that has not replied yet."""
         acked_sequence = messages.sequence_before(self.state.term)
         progress = Progress(next_index=next_index, now_ms=contact_ms, acked_sequence=acked_sequence)
-        # An unbound disk may hold another group's log, which a node of release 0.2.0 or older would overwrite. Its
-        # replies do not count, so no probe follows until the binding replaces this progress.
-        progress.probe_sent = needs_binding(self.configuration, peer)
+        if needs_binding(self.configuration, peer):
+            # The disk may hold another group's log, which a node of release 0.2.0 or older would overwrite.
+            progress.suspend()
         return progress
 
     def next_sequence(self) -> int:
