@@ -30,7 +30,7 @@ class PayloadCopy:
 
     def __init__(
         self, node: PayloadNode, files: Payloads, reader: PayloadReader, start: StartTask, snapshot_id: str,
-        meta: SnapshotMeta, lacking: Lacking,
+        meta: SnapshotMeta, manifest: Manifest, lacking: Lacking,
     ) -> None:  # fmt: skip
         self._node = node
         self._files = files
@@ -38,6 +38,7 @@ class PayloadCopy:
         self._start = start
         self.snapshot_id = snapshot_id
         self.meta = meta
+        self.manifest = manifest
         self._lacking = lacking.pages
         self._task: asyncio.Task[None] | None = None
         self.size = self.left_bytes = lacking.size

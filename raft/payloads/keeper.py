@@ -15,7 +15,7 @@ from ..config import NodeConfig
 from ..core.types import Index
 from ..disk import DiskQueue
 from ..node_view import NodeView
-from ..payload_refs import Payload, in_groups
+from ..payload_refs import Manifest, Payload, in_groups
 from ..state_machine import PayloadOwner, StateMachine
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
@@ -26,8 +26,6 @@ UNUSED_BYTES_MIN = 4 << 20
 #: During a snapshot, the payloads may grow by the interval between snapshots divided by this number. If the snapshot
 #: writes more payloads than that interval, as after an upgrade, their length counts instead.
 OUTRUN_DIVISOR = 3
-#: A file number above all real ones.
-_ALL_FILES = 1 << 63
 
 #: Runs a coroutine as a named task of the node.
 StartTask = Callable[[Coroutine[None, None, None], str], asyncio.Task[None]]
@@ -73,9 +71,9 @@ class StatePayloads:
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """Keeps the files up to `number` from being deleted or compacted."""
+    """Keeps the payloads of `manifest` on disk. No space is freed while the manifest is still unknown."""
 
-    number: int = _ALL_FILES
+    manifest: Manifest | None
 
 
 class PayloadKeeper:
@@ -84,8 +82,9 @@ class PayloadKeeper:
         self._files = files
         self._start = start
         self._holds: set[Hold] = set()
-        #: The index of the newest snapshot for which this node has begun to copy a leader's payloads.
+        #: The index of the last snapshot received from a leader, and its manifest until that index is committed.
         self._incoming_index: Index = 0
+        self._incoming: Manifest = ()
         #: The index of the newest snapshot that was taken before any payload file existed.
         self._plain_index: Index = 0
         #: True if some file may have become unnecessary since `maybe_free` last started.
@@ -126,30 +125,25 @@ class PayloadKeeper:
                 return  # A snapshot from the leader has replaced this one.
             owner.release(key, ref)
 
-    def on_failed(self) -> None:
-        """Lets `maybe_free` delete the files of a snapshot that has failed, because the log may need their space."""
+    def on_garbage(self) -> None:
+        """Makes `maybe_free` look for unused files, such as those of a snapshot that has failed."""
         self._has_garbage = True
 
-    def expect(self, index: Index) -> None:
-        """Keeps all files until this node has committed `index`, because a leader's snapshot may need them."""
-        self._incoming_index = max(self._incoming_index, index)
+    def expect(self, index: Index, manifest: Manifest) -> None:
+        """Keeps the payloads of a leader's snapshot until this node has committed `index`, or expects another one."""
+        self._incoming_index, self._incoming = index, manifest
         self._has_garbage = True
 
     @contextmanager
-    def hold(self) -> Iterator[Hold]:
-        """Keeps all files during the block. Call `limit` once it is known which payloads are needed."""
-        hold = Hold()
+    def hold(self, manifest: Manifest | None = None) -> Iterator[Hold]:
+        """Keeps payloads during the block. If `manifest` is unknown, set `Hold.manifest` as soon as possible."""
+        hold = Hold(manifest)
         self._holds.add(hold)
         try:
             yield hold
         finally:
             self._holds.remove(hold)
             self._has_garbage = True
-
-    async def limit(self, hold: Hold) -> None:
-        """Limits a hold to the files that exist now, so that a long hold does not keep all later payloads too."""
-        # Ask the thread, because a compaction may be moving needed payloads to a new file.
-        hold.number = self._files.last_number and await self._node.disk.run_aside(lambda: self._files.last_number)
 
     def wants_snapshot(self, interval_bytes: int) -> bool:
         """Returns True if a snapshot would free much disk space or memory. `interval_bytes` is the log that is due
@@ -162,6 +156,8 @@ class PayloadKeeper:
 
     def maybe_free(self) -> None:
         """Starts to free disk space, if there may be any to free. Do not call it while a snapshot is being taken."""
+        if self._incoming and self._incoming_index <= self._node.core.log.commit_index:
+            self._incoming, self._has_garbage = (), True
         if not self._has_garbage or not self._files.last_number or not self._may_free():
             return
         self._has_garbage = False
@@ -173,8 +169,9 @@ class PayloadKeeper:
 
     def _may_free(self) -> bool:
         # A node that has just started may have the files of an interrupted copy, which the leader will resume.
-        node, log = self._node, self._node.core.log
-        return node.is_current and self._incoming_index <= log.commit_index and self._is_manifest_current()
+        if not self._node.is_current and not self._incoming_index:
+            return False
+        return self._is_manifest_current() and all(hold.manifest is not None for hold in self._holds)
 
     def _is_manifest_current(self) -> bool:
         return self._node.core.log.snapshot.index in (self._files.index, self._plain_index)
@@ -186,7 +183,7 @@ class PayloadKeeper:
         await disk.run_read(lambda: None)
         with suppress(DiskFull):  # The next snapshot tries again.
             while self._may_free():
-                held_number = max([hold.number for hold in self._holds], default=0)
-                if not await disk.run_aside(partial(self._files.free, held_number)):
+                held = [*self._incoming, *(page for hold in self._holds for page in hold.manifest or ())]
+                if not await disk.run_aside(partial(self._files.free, held)):
                     return
             self._has_garbage = True

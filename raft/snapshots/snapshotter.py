@@ -164,15 +164,17 @@ class Snapshotter:
     def _tend_payloads(self) -> None:
         """Runs at each pulse, because the payloads may need work while no entry is applied."""
         node = self._node
+        if self.restoring is None and not self.taking:
+            # A follower that waits for a snapshot must free space too, although it may be loading or have no state.
+            self._receiving.maybe_end_copy()
+            self.keeper.maybe_free()
         if self.restoring is not None or node.is_loading or node.machine.payloads is None:
             return
         if self.taking:
             if self.keeper.is_outrun(self.interval.bytes):
                 node.proposals.pace_ms = min(PACE_MS, node.config.leader_wait_ms // 4)
             return
-        self._receiving.maybe_end_copy()
         self.reader.maybe_restore()
-        self.keeper.maybe_free()
         is_wanted = self.is_requested or self.reader.wants_snapshot or self.keeper.wants_snapshot(self.interval.bytes)
         if is_wanted and node.core.now_ms >= self._not_before_ms:
             self._begin_taking()
@@ -200,7 +202,7 @@ class Snapshotter:
         except StorageError as error:
             logger.warning("no snapshot was taken", group=node.group, error=str(error))
             self._not_before, self._not_before_ms = meta.index + RETRY_ENTRIES, node.core.now_ms + RETRY_MS
-            self.keeper.on_failed()
+            self.keeper.on_garbage()
             return
         finally:
             self.taking = False

@@ -25,6 +25,7 @@ from mufakat_server.common.telemetry.logs import get_logger
 from ..core import snapshotting
 from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from ..core.types import NodeId, SnapshotMeta
+from ..payload_refs import Manifest
 from ..payloads.copying import Lacking, PayloadCopy, lacking_in
 from ..payloads.keeper import Hold, PayloadKeeper, PayloadNode, StartTask
 from ..payloads.reading import PayloadReader
@@ -108,7 +109,7 @@ class SnapshotSending:
         #: The most and the latest bytes of payloads that the follower had left to fetch.
         most_bytes = left_bytes = 0
         try:
-            await self._keeper.limit(hold)
+            hold.manifest = await disk.run_aside(reader.manifest)
             while self._is_wanted(message):
                 chunk = SnapshotChunk(newest, reader.id, reader.size, offset, data, crc32(data))
                 answer = await self._transport.send_chunk(chunk)
@@ -212,20 +213,23 @@ class SnapshotReceiving:
             self._fraction = offset / max(1, chunk.size)
             if offset < chunk.size:
                 return SnapshotChunkReply(offset)
-            self._keeper.expect(chunk.message.snapshot.index)
-            meta, lacking = await run_aside(partial(self._finish, chunk.snapshot_id))
+            # The payloads that `_finish` finds on disk must stay there until `expect` protects them.
+            with self._keeper.hold():
+                meta, manifest, lacking = await run_aside(partial(self._finish, chunk.snapshot_id))
         except RejectedChunk as rejected:
             return SnapshotChunkReply(rejected.expected_offset)
         except DiskFull:
             return self._reject_for_space(chunk.size)
-        if not lacking.size:
-            return await self._pass_to_core(replace(chunk.message, snapshot=meta), chunk.size)
-        self._copy = self._new_copy(chunk.snapshot_id, meta, lacking)
-        return await self._advance(self._copy, chunk)
+        if self._copy is not None:
+            self._copy.cancel()  # A concurrent request has begun this copy. Its payloads lose their protection now.
+        self._keeper.expect(meta.index, manifest)
+        self._copy = self._new_copy(chunk.snapshot_id, meta, manifest, lacking)
+        return await (self._advance if lacking.size else self._install)(self._copy, chunk)
 
-    def _finish(self, snapshot_id: str) -> tuple[SnapshotMeta, Lacking]:
+    def _finish(self, snapshot_id: str) -> tuple[SnapshotMeta, Manifest, Lacking]:
         meta = self._storage.finish_snapshot(snapshot_id)
-        return meta, lacking_in(self._storage.payloads, self._storage.manifest_of(meta))
+        manifest = self._storage.manifest_of(meta)
+        return meta, manifest, lacking_in(self._storage.payloads, manifest)
 
     async def _advance(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
         """Continues to fetch the payloads, and passes the snapshot to the core once all are durable."""
@@ -239,11 +243,16 @@ class SnapshotReceiving:
         self._on_space_available()
         if copy.left_bytes:
             return SnapshotChunkReply(chunk.size, left_bytes=copy.left_bytes)
+        return await self._install(copy, chunk)
+
+    async def _install(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
         self._copy = None
-        return await self._pass_to_core(replace(chunk.message, snapshot=copy.meta), chunk.size)
+        # Another snapshot may arrive before the core has handled this one.
+        with self._keeper.hold(copy.manifest):
+            return await self._pass_to_core(replace(chunk.message, snapshot=copy.meta), chunk.size)
 
     def _abandon_copy(self) -> None:
-        """Stops fetching payloads. Those that have arrived stay, because a newer snapshot lists most of them."""
+        """Stops fetching payloads. Those that have arrived stay if the next snapshot lists them."""
         copy, self._copy = self._copy, None
         if copy is not None:
             copy.cancel()

@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from itertools import accumulate, compress
+from operator import or_
 from pathlib import Path
 from zlib import crc32
 
@@ -45,9 +46,9 @@ def number_of(name: str) -> int | None:
 
 
 class PayloadFile:
-    """The index of one file. It takes 25 bytes of memory for each payload."""
+    """The index of one file. It takes 26 bytes of memory for each payload."""
 
-    __slots__ = ("_offsets", "_refs", "keys", "number", "path", "size", "used", "used_bytes")
+    __slots__ = ("_offsets", "_refs", "held", "held_bytes", "keys", "number", "path", "size", "used", "used_bytes")
 
     def __init__(self, path: Path, number: int, page: bytes, size: int) -> None:
         """`size` is the size of the file. If the file is truncated, the index omits the incomplete payloads."""
@@ -63,11 +64,18 @@ class PayloadFile:
         #: 1 for each payload that the current manifest lists and that no newer file contains.
         self.used = bytearray(len(listed))
         self.used_bytes = 0
+        #: 1 for each payload that is not used, but that a backup or a transfer needs. `Payloads.free` updates it.
+        self.held = bytearray(len(listed))
+        self.held_bytes = 0
+
+    @property
+    def kept_bytes(self) -> int:
+        return self.used_bytes + self.held_bytes
 
     @property
     def unused_bytes(self) -> int:
         """The bytes that a compaction would free."""
-        return self._offsets[-1] - self._offsets[0] - self.used_bytes
+        return self._offsets[-1] - self._offsets[0] - self.kept_bytes
 
     def position_of(self, key: int, ref: int) -> int | None:
         position = bisect_left(self.keys, key)
@@ -78,11 +86,21 @@ class PayloadFile:
         self.used_bytes += (is_used - self.used[position]) * (self._refs[position] >> LENGTH_SHIFT)
         self.used[position] = is_used
 
+    def set_held(self, position: int, is_held: bool) -> None:
+        self.held_bytes += (is_held - self.held[position]) * (self._refs[position] >> LENGTH_SHIFT)
+        self.held[position] = is_held
+
+    def clear_held(self) -> None:
+        self.held, self.held_bytes = bytearray(len(self.held)), 0
+
     def listed(self) -> Iterator[Listed]:
         return zip(self.keys, self._refs, strict=True)
 
     def listed_used(self) -> Iterator[Listed]:
         return compress(self.listed(), self.used)
+
+    def listed_kept(self) -> Iterator[Listed]:
+        return compress(self.listed(), map(or_, self.used, self.held))
 
     def read(self, file: ReadableFile, positions: Sequence[int]) -> Iterator[bytes | None]:
         """Yields the payloads at these ascending positions, and None for a damaged one."""

@@ -1,7 +1,8 @@
 """Finds, adds and deletes the payload files of one data directory (see `raft/payloads/DESIGN.md`).
 
-A payload is *used* if the manifest of the newest snapshot lists it. A file is *settled* once it is certain that its
-other payloads are not about to be listed. Only settled files are deleted or compacted.
+A payload is *used* if the manifest of the newest snapshot lists it. It is *held* if only a backup or a transfer needs
+it. Both kinds are *kept*. A file is *settled* once it is certain that its other payloads are not about to be listed.
+Only settled files are deleted or compacted.
 
 One thread at a time may change this object. `read` may run concurrently on another thread.
 """
@@ -18,7 +19,7 @@ from .payload_file import PayloadFile, number_of, open_payload_file, write_paylo
 
 #: The payloads of a new file have at most this many bytes, unless it has only one payload.
 FILE_BYTES = 16 << 20
-#: A file with fewer used bytes is *small*. Small files are merged if there are more than `SMALL_FILES_MAX`.
+#: A file with fewer kept bytes is *small*. Small files are merged if there are more than `SMALL_FILES_MAX`.
 SMALL_FILE_BYTES = 1 << 20
 SMALL_FILES_MAX = 32
 #: Keys that differ only in this many low bits share an entry of the index.
@@ -39,6 +40,10 @@ class Payloads:
         #: Files whose index is damaged. They are kept for inspection while any payload is damaged.
         self._unreadable: list[Path] = []
         self._settled_number = 0
+        #: The pages whose payloads are marked as held, or None if the marks are outdated.
+        self._held_pages: set[bytes] | None = None
+        #: The files in which a compaction has met an unreadable payload since the last `settle`.
+        self._stuck: set[PayloadFile] = set()
         #: The highest number that a file has had since the directory was opened.
         self.last_number = 0
         #: The manifest of the snapshot at `index`.
@@ -126,25 +131,44 @@ class Payloads:
                 damaged[key] = ref
             used_bytes += ref >> LENGTH_SHIFT
         self.index, self.manifest, self.damaged, self.used_bytes = index, manifest, damaged, used_bytes
+        self._held_pages = None
 
     def settle(self) -> None:
-        """Declares that no snapshot in progress needs an unused payload of the existing files."""
+        """Declares that this node is taking no snapshot that needs an unused payload of the existing files."""
         self._settled_number = self.last_number
+        self._held_pages = None
+        self._stuck.clear()
 
-    def free(self, held_number: int) -> bool:
-        """Deletes the unused files, and compacts some files into one. Leaves the files up to `held_number` alone.
-        Returns True if another call may free more. Raises like `add`."""
-        files = [file for number, file in self._by_number.items() if held_number < number <= self._settled_number]
-        self._delete([file for file in files if not file.used_bytes])
+    def free(self, held: Manifest = ()) -> bool:
+        """Deletes the files without kept payloads, and compacts some files into one. `held` has the pages that backups
+        and transfers need. Returns True if another call may free more. Raises like `add`."""
+        self._mark_held(set(held).difference(self.manifest))
+        files = [file for number, file in self._by_number.items() if number <= self._settled_number]
+        self._delete([file for file in files if not file.kept_bytes])
         while self._unreadable and not self.damaged:
             self._remove(self._unreadable.pop())
         spared = {place[0] for place in map(self.find, self.damaged, self.damaged.values()) if place is not None}
-        chosen = _to_compact([file for file in files if file.used_bytes and file not in spared])
-        listed = [each for file in chosen for each in file.listed_used()]
+        spared |= self._stuck
+        chosen = _to_compact([file for file in files if file.kept_bytes and file not in spared])
+        self._move([each for file in chosen for each in file.listed_kept()])
+        self._delete([file for file in chosen if not file.kept_bytes])
+        self._stuck.update([file for file in chosen if file.kept_bytes])
+        return bool(chosen)
+
+    def _mark_held(self, pages: set[bytes]) -> None:
+        if pages == self._held_pages:
+            return
+        self._held_pages = pages
+        for file in self._by_number.values():
+            file.clear_held()
+        for key, ref in listed_in_all(pages):
+            if (place := self.find(key, ref)) is not None and not place[0].used[place[1]]:
+                place[0].set_held(place[1], True)
+
+    def _move(self, listed: Sequence[Listed]) -> None:
+        """Copies the readable payloads to a new file."""
         found = self.check(listed)
         self._write([Payload(key, ref, found[key]) for key, ref in listed if key in found])
-        self._delete([file for file in chosen if not file.used_bytes])
-        return bool(chosen)
 
     def _is_used(self, key: int, ref: int) -> bool:
         place = self.find(key, ref)
@@ -175,6 +199,7 @@ class Payloads:
                 file.set_used(position, True)
             if older is not None:
                 older[0].set_used(older[1], False)
+                older[0].set_held(older[1], False)
         self._enter(file)
 
     def _enter(self, file: PayloadFile) -> None:
@@ -205,19 +230,22 @@ def _buckets(file: PayloadFile) -> set[int]:
 
 
 def _to_compact(files: Sequence[PayloadFile]) -> list[PayloadFile]:
-    """Returns the files whose used payloads should form one new file, or none."""
-    if sum([file.unused_bytes for file in files]) > sum([file.used_bytes for file in files]) // 2 + FILE_BYTES:
-        # At least one file is a third empty. So a compaction writes at most two bytes for each byte that it frees.
-        candidates = [file for file in files if 2 * file.unused_bytes >= file.used_bytes]
-        candidates.sort(key=lambda file: file.used_bytes / file.size)
+    """Returns the files whose kept payloads should form one new file, or none."""
+    used, held = sum([file.used_bytes for file in files]), sum([file.held_bytes for file in files])
+    allowed = max(used, held) // 2
+    if sum([file.unused_bytes for file in files]) > allowed + FILE_BYTES:
+        # At least one file exceeds its share of `allowed`. So a compaction writes at most two bytes for each byte
+        # that it frees, or four while payloads are held.
+        candidates = [file for file in files if file.unused_bytes * (used + held) >= file.kept_bytes * allowed]
+        candidates.sort(key=lambda file: file.kept_bytes / file.size)
     else:
-        candidates = [file for file in files if file.used_bytes < SMALL_FILE_BYTES]
+        candidates = [file for file in files if file.kept_bytes < SMALL_FILE_BYTES]
         if len(candidates) <= SMALL_FILES_MAX:
             return []
     chosen: list[PayloadFile] = []
     size = 0
     for file in candidates:
-        size += file.used_bytes
+        size += file.kept_bytes
         if chosen and size > FILE_BYTES:
             break
         chosen.append(file)

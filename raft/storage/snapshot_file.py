@@ -79,12 +79,17 @@ class SnapshotReader:
 
     def __init__(self, file: File, info: SnapshotInfo) -> None:
         self._file = file
+        self._path = info.path
         self.id = info.id
         self.meta = info.meta
         self.size = info.size
 
     def read(self, offset: int, size: int) -> bytes:
         return self._file.read(offset, size)
+
+    def manifest(self) -> Manifest:
+        """Raises like `read_manifest`."""
+        return read_manifest(self._file, self._path)
 
     def close(self) -> None:
         self._file.close()

@@ -98,8 +98,8 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
         if node.machine.version == VERSION_0:
             chunks = chain((VERSION_0_CHUNK,), chunks)
         with node.snapshotter.keeper.hold() as hold:
-            await node.snapshotter.keeper.limit(hold)
             await payloads.complete()
+            hold.manifest = payloads.manifest
             encoder = BackupEncoder(head, meta, payloads.manifest)
             yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
             yield encoder.begin()

@@ -70,7 +70,7 @@ class QueueDisk:
                 storage.mark_snapshot(meta)
                 storage.payloads.use(meta.index, state.manifest)
                 storage.payloads.settle()
-                storage.payloads.free(0)
+                storage.payloads.free()
         return self
 
 

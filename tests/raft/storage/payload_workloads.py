@@ -78,7 +78,7 @@ class Node:
 
     def free(self) -> None:
         self.payloads.settle()
-        while self._insist(self.payloads.free, 0):
+        while self._insist(self.payloads.free):
             pass
 
     def damage(self, key: int) -> None:

@@ -78,7 +78,6 @@ class Model:
         self.used: set[Payload] = set()
         self.added: set[Payload] = set()
         self.held: set[Payload] = set()
-        self.held_number = 0
         #: Payloads that were added but never listed, as by a failed snapshot. They may be added again.
         self.unlisted: set[Payload] = set()
         self.damaged: set[Payload] = set()
@@ -105,10 +104,10 @@ class Model:
         self.added = set()
 
     def free(self) -> None:
-        self.payloads.free(self.held_number)
+        self.payloads.free(manifest_of(self.held))
 
     def hold(self) -> None:
-        self.held, self.held_number = (set(), 0) if self.held_number else (self.used, self.payloads.last_number)
+        self.held = self.some(self.held, 0.3) | self.some(self.used | self.added, 0.8)
 
     def damage(self) -> None:
         for each in self.some(self.used - self.damaged, 0.1):
@@ -125,17 +124,22 @@ class Model:
     def reopen(self) -> None:
         self.payloads = Payloads(self.files, MEMORY_DIRECTORY)
         self.payloads.use(self.index, manifest_of(self.used))
-        self.added, self.held, self.held_number = set(), set(), 0
+        self.added, self.held = set(), set()
 
     def free_all(self) -> None:
         self.replace()
         self.settle()
-        self.held, self.held_number = set(), 0
-        assert not all(self.payloads.free(0) for _ in range(100))
+        assert not all(self.payloads.free(manifest_of(self.held)) for _ in range(100))
+        self.held -= self.damaged
+        for _ in range(2):  # The second round marks the held payloads in the files that the first round has written.
+            self.settle()
+            assert not all(self.payloads.free(manifest_of(self.held)) for _ in range(100))
         files = self.payloads._by_number.values()
-        assert all(file.used_bytes for file in files)
-        assert sum([file.unused_bytes for file in files]) <= self.payloads.used_bytes // 2 + LIMITS["FILE_BYTES"]
-        assert sum([file.used_bytes < LIMITS["SMALL_FILE_BYTES"] for file in files]) <= LIMITS["SMALL_FILES_MAX"]
+        used, held = self.payloads.used_bytes, sum([len(each.data) for each in self.held - self.used])
+        assert all(file.kept_bytes for file in files)
+        assert sum([file.held_bytes for file in files]) == held
+        assert sum([file.unused_bytes for file in files]) <= max(used, held) // 2 + LIMITS["FILE_BYTES"]
+        assert sum([file.kept_bytes < LIMITS["SMALL_FILE_BYTES"] for file in files]) <= LIMITS["SMALL_FILES_MAX"]
 
     def check(self) -> None:
         payloads, needed = self.payloads, self.used | self.added | self.held

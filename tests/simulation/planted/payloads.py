@@ -26,7 +26,7 @@ BUGS = (
     Bug(
         "unsettled_payload_file_is_freed",
         "raft.storage.payloads:Payloads.free",
-        " <= self._settled_number",
+        " if number <= self._settled_number",
         "",
         group=PAYLOADS,
         symptom="a file is deleted just before the snapshot that lists its payloads takes effect",
