@@ -149,8 +149,8 @@ class Transport(Protocol):
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply: ...
 
     async def fetch_payloads(self, to: NodeId, listed: Sequence[Listed]) -> list[bytes | None]:
-        """Returns the peer's payloads in the same order, and None for each that it lacks. The caller must verify
-        them. It may ask for `FETCH_BYTES_MAX`, or for one larger payload."""
+        """Returns the peer's payloads in the same order, and None for each that is missing or damaged there. The
+        caller must verify them. It may ask for `FETCH_BYTES_MAX`, or for one larger payload."""
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         """Sends a membership change to the leader."""

@@ -1,11 +1,16 @@
-"""Fetches the payloads that a follower lacks before it may install the leader's snapshot."""
+"""Fetches the payloads that a follower lacks before it may install the leader's snapshot.
+
+The follower installs the snapshot without a payload only if the leader has replied that it cannot read that payload.
+A missing reply never counts, because the leader may have the only copy.
+"""
 
 import asyncio
 from functools import partial
 from typing import NamedTuple
 
-from ..core.types import NodeId, SnapshotMeta
-from ..payload_refs import Listed, Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
+from ..core.messages import InstallSnapshot
+from ..core.types import NodeId, SnapshotMeta, Term
+from ..payload_refs import Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
 from .keeper import PayloadNode, StartTask
@@ -41,43 +46,64 @@ class PayloadCopy:
         self.manifest = manifest
         self._lacking = lacking.pages
         self._task: asyncio.Task[None] | None = None
+        #: The highest term of a leader that has sent this snapshot. The attempts ask that leader first.
+        self._term: Term = 0
         self.size = self.left_bytes = lacking.size
-        #: The outcome of the last attempt: the number of payloads that no node supplied, and whether space ran out.
-        self.unavailable = 0
+        #: The payloads that no node supplied in the last attempt: the number that the leader reported as damaged, and
+        #: the number of the others.
+        self.damaged = self.unavailable = 0
+        #: True if space ran out in the last attempt.
         self.is_disk_full = False
 
-    async def advance(self, leader: NodeId, seconds: float) -> bool:
-        """Starts an attempt unless one is running, and waits for it up to `seconds`. Returns False if it failed."""
+    async def advance(self, message: InstallSnapshot, seconds: float) -> bool:
+        """Handles a poll of a leader. Starts an attempt unless one is running, and waits for it up to `seconds`.
+        Returns False if it failed. The snapshot may be installed once `left_bytes` is 0."""
+        if message.term < self._term:
+            return False
+        if message.term > self._term:
+            self._follow(message.term)
+        if self._is_rest_damaged():
+            # A leader also cannot read the payloads that it has freed after the end of a transfer. This poll follows
+            # its report, and shows that it still keeps the payloads of this snapshot.
+            self.left_bytes = 0
+            return True
         if self._task is None:
-            self._task = self._start(self._attempt(leader), "copy payloads")
+            self._task = self._start(self._attempt(message.sender), "copy payloads")
         task = self._task
         await asyncio.wait((task,), timeout=seconds)
         if not task.done():
             return True
         if task is self._task:
             self._task = None
-        return not self.left_bytes
+        return not self.left_bytes or self._is_rest_damaged()
 
     def cancel(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
+    def _follow(self, term: Term) -> None:
+        """Ends the attempt for an earlier leader, which may be frozen. Its reports of damage no longer count."""
+        if self._task is not None:
+            self._task.cancel()
+        self._term, self._task, self.damaged = term, None, 0
+
+    def _is_rest_damaged(self) -> bool:
+        return self.damaged > 0 and not self.unavailable
+
     async def _attempt(self, leader: NodeId) -> None:
-        done = unavailable = 0
+        """Copies the payloads that earlier attempts have not copied."""
+        sources = self._reader.sources(leader)
+        done = missing = damaged = 0
         try:
             for group in in_groups(listed_in_all(self._lacking), payloads.FILE_BYTES):
-                left = await self._copy(group, leader)
+                lacking = partial(self._node.disk.run_aside, partial(self._files.lacking, group))
+                unreadable = (await self._reader.obtain(await lacking(), sources)).unreadable
+                left = await lacking()
                 done += bytes_of(group) - bytes_of(left)
-                unavailable += len(left)
+                missing += len(left)
+                damaged += sum([(leader, key) in unreadable for key, _ in left])
                 self.left_bytes = min(self.left_bytes, self.size - done)
         except DiskFull:
             self.is_disk_full = True
         else:
-            self.is_disk_full, self.unavailable = False, unavailable
-
-    async def _copy(self, group: list[Listed], leader: NodeId) -> list[Listed]:
-        """Copies the payloads that an earlier attempt has not copied. Returns those that are still missing."""
-        lacking = partial(self._node.disk.run_aside, partial(self._files.lacking, group))
-        others = [peer for peer in self._node.connected_peers() if peer != leader]
-        await self._reader.obtain(await lacking(), (leader, *others))
-        return await lacking()
+            self.is_disk_full, self.damaged, self.unavailable = False, damaged, missing - damaged

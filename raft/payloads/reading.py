@@ -10,14 +10,16 @@ from functools import partial
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from ..core.types import NodeId
+from ..core.types import NO_NODE, NodeId
 from ..disk import DiskClosed
-from ..errors import Stopping
-from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
-from ..peer_messages import FETCH_BYTES_MAX, Transport
+from ..errors import Overloaded, Stopping
+from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all
+from ..peer_messages import Transport
 from ..storage import DiskFull, payloads
+from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
 from ..yielding import in_slices
+from .fetching import Fetched, Sources
 from .keeper import PayloadNode, StartTask
 
 #: Pause between two attempts to restore the damaged payloads.
@@ -41,7 +43,7 @@ class PayloadReader:
         self._damaged = 0
         #: Number of damaged payloads that were restored since the node started.
         self.restored = 0
-        #: True if the manifest lists a damaged payload that the state no longer has. A transfer would wait for it.
+        #: True if the manifest lists a damaged payload that the state no longer has. A snapshot ends that damage.
         self.wants_snapshot = False
 
     @property
@@ -59,28 +61,37 @@ class PayloadReader:
         try:
             await asyncio.wait((reading,), timeout=CLIENT_READ_SECONDS)
             if not reading.done():
-                found = await self._fetch(listed, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
+                found = await self._fetch_for_client(listed)
                 return found if len(found) == len(listed) else found | await self._end_read(reading, listed)
             found = await self._end_read(reading, listed)
         finally:
             reading.cancel()
         if len(found) < len(listed):
             unread = [each for each in listed if each[0] not in found]
-            found |= await self._fetch(unread, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
+            found |= await self._fetch_for_client(unread)
         return found
 
     async def serve(self, listed: Sequence[Listed]) -> list[bytes | None]:
-        """Returns the payloads for a peer, and None for each that this node lacks. Raises like `read`."""
-        owner, found = self._node.machine.payloads, {}
-        for key, _ in listed:
-            if owner is not None and type(data := owner.get(key)) is bytes:
-                found[key] = data
+        """Returns the payloads for a peer, and None for each that is missing or damaged on this node.
+
+        Raises:
+            Overloaded: a file cannot be opened now. After None, a follower would stop waiting for an intact payload.
+            Stopping: the node's disk is closed.
+        """
+        found = self._in_memory(listed)
         stored = [each for each in listed if each[0] not in found]
-        found |= await self._end_read(self._begin_read(stored), stored)
+        try:
+            found |= await self._end_read(self._begin_read(stored, is_strict=True), stored)
+        except OutOfResources as error:
+            raise Overloaded(f"this node cannot open a payload file now: {error}") from error
         return [found.get(key) for key, _ in listed]
 
-    def _begin_read(self, listed: Sequence[Listed]) -> asyncio.Future[dict[int, bytes]]:
-        return self._node.disk.run_read(partial(self.files.read, listed))
+    def _in_memory(self, listed: Iterable[Listed]) -> dict[int, bytes]:
+        owner = self._node.machine.payloads
+        return {} if owner is None else {key: data for key, _ in listed if type(data := owner.get(key)) is bytes}
+
+    def _begin_read(self, listed: Sequence[Listed], *, is_strict: bool = False) -> asyncio.Future[dict[int, bytes]]:
+        return self._node.disk.run_read(partial(self.files.read, listed, is_strict=is_strict))
 
     async def _end_read(self, reading: Awaitable[dict[int, bytes]], listed: Sequence[Listed]) -> dict[int, bytes]:
         try:
@@ -94,29 +105,24 @@ class PayloadReader:
     async def _record(self, unread: Sequence[Listed]) -> None:
         await self._node.disk.run_aside(partial(self.files.check, unread))
 
-    async def _fetch(
-        self, listed: Iterable[Listed], peers: Iterable[NodeId], timeout_s: float | None = None
-    ) -> dict[int, bytes]:
-        """Asks the peers in order. Returns the payloads by key, and omits those that no peer supplies."""
-        found: dict[int, bytes] = {}
-        wanted = list(listed)
-        for peer in peers:
-            with suppress(ConnectionError, TimeoutError):
-                for group in in_groups(wanted, FETCH_BYTES_MAX):
-                    async with asyncio.timeout(timeout_s):
-                        answers = await self._transport.fetch_payloads(peer, group)
-                    for (key, ref), data in zip(group, answers, strict=False):
-                        if data is not None and ref_of(data) == ref:
-                            found[key] = data
-            wanted = [each for each in wanted if each[0] not in found]
-        return found
+    async def _fetch_for_client(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        sources = Sources(self._transport, self._node.connected_peers(), CLIENT_FETCH_SECONDS)
+        return (await sources.fetch(listed)).found
 
-    async def obtain(self, listed: Sequence[Listed], peers: Iterable[NodeId]) -> int:
-        """Fetches payloads and durably writes them to one file. Returns their number. Raises like `Payloads.add`."""
-        found = await self._fetch(listed, peers)
-        fetched = [Payload(key, ref, found[key]) for key, ref in listed if key in found]
-        await self._node.disk.run_aside(partial(self.files.add, fetched))
-        return len(fetched)
+    def sources(self, leader: NodeId = NO_NODE) -> Sources:
+        """Returns the connected members, after `leader` if there is one."""
+        others = [peer for peer in self._node.connected_peers() if peer != leader]
+        return Sources(self._transport, others if leader == NO_NODE else [leader, *others])
+
+    async def obtain(self, listed: Sequence[Listed], sources: Sources) -> Fetched:
+        """Fetches payloads and durably writes them to one file. Raises like `Payloads.add`."""
+        fetched = await sources.fetch(listed)
+        found = fetched.found
+        # The last intact copy may be in this node's state, which a leader's snapshot is about to replace.
+        found |= self._in_memory([each for each in listed if each[0] not in found])
+        obtained = [Payload(key, ref, found[key]) for key, ref in listed if key in found]
+        await self._node.disk.run_aside(partial(self.files.add, obtained))
+        return fetched
 
     # Damage
 
@@ -142,7 +148,7 @@ class PayloadReader:
         """Replaces the damaged payloads with the copies of peers, and updates `damaged`. Raises DiskClosed."""
         async with self._lock:
             node, before, restored = self._node, self._damaged, self.restored
-            needed = await self._needed()
+            needed, sources = await self._needed(), self.sources()
             if len(needed) > before:
                 logger.error("payloads are damaged", group=node.group, count=len(needed), first_key=needed[0][0])
             with suppress(DiskFull):
@@ -150,7 +156,7 @@ class PayloadReader:
                     # The cause may have been temporary, such as a lack of file descriptors.
                     intact = await node.disk.run_aside(partial(self.files.check, group))
                     wanted = [each for each in group if each[0] not in intact]
-                    self.restored += await self.obtain(wanted, node.connected_peers())
+                    self.restored += len((await self.obtain(wanted, sources)).found)
             await self._needed()
             if self.restored > restored:
                 logger.warning("payloads were restored from peers", group=node.group, count=self.restored - restored)

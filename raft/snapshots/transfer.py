@@ -232,8 +232,8 @@ class SnapshotReceiving:
         return meta, manifest, lacking_in(self._storage.payloads, manifest)
 
     async def _advance(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """Continues to fetch the payloads, and passes the snapshot to the core once all are durable."""
-        is_going = await copy.advance(chunk.message.sender, POLL_SECONDS)
+        """Continues to fetch the payloads, and passes the snapshot to the core once the copy is complete."""
+        is_going = await copy.advance(chunk.message, POLL_SECONDS)
         if copy is not self._copy:
             return SnapshotChunkReply(0, refusal="another transfer has replaced this one")
         if not is_going and copy.is_disk_full:
@@ -247,6 +247,8 @@ class SnapshotReceiving:
 
     async def _install(self, copy: PayloadCopy, chunk: SnapshotChunk) -> SnapshotChunkReply:
         self._copy = None
+        if copy.damaged:
+            logger.warning("the leader's snapshot has damaged payloads", group=self._node.group, count=copy.damaged)
         # Another snapshot may arrive before the core has handled this one.
         with self._keeper.hold(copy.manifest):
             return await self._pass_to_core(replace(chunk.message, snapshot=copy.meta), chunk.size)

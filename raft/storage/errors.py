@@ -30,6 +30,10 @@ class DiskFull(StorageError):
     """The disk has no space for this write. Earlier data is still durable, and the write may be retried."""
 
 
+class OutOfResources(StorageError):
+    """The process lacks the file descriptors or the memory to open a file. The file may be intact."""
+
+
 class CorruptStorage(StorageError):
     """A file is damaged in a way that a power loss cannot explain. The node may have lost data, so it must not
     vote, lead or serve. `path` and `offset` locate the damage."""

@@ -7,13 +7,14 @@ Only settled files are deleted or compacted.
 One thread at a time may change this object. `read` may run concurrently on another thread.
 """
 
+import errno
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
 from ..core.types import Index
 from ..payload_refs import LENGTH_SHIFT, Listed, Manifest, Payload, listed_in_all
-from .errors import CorruptPayloads, UnknownFormat
+from .errors import CorruptPayloads, OutOfResources, UnknownFormat
 from .files import Files
 from .payload_file import PayloadFile, number_of, open_payload_file, write_payload_file
 
@@ -24,6 +25,7 @@ SMALL_FILE_BYTES = 1 << 20
 SMALL_FILES_MAX = 32
 #: Keys that differ only in this many low bits share an entry of the index.
 BUCKET_BITS = 10
+_RESOURCE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 
 Place = tuple[PayloadFile, int]
 
@@ -75,15 +77,19 @@ class Payloads:
         """Returns the payloads that no file contains, or that are known to be damaged."""
         return [(key, ref) for key, ref in listed if key in self.damaged or self.find(key, ref) is None]
 
-    def read(self, listed: Sequence[Listed]) -> dict[int, bytes]:
-        """Returns the payloads by key. Omits those that are missing, damaged or cannot be read now."""
-        found = self._read_once(listed)
+    def read(self, listed: Sequence[Listed], *, is_strict: bool = False) -> dict[int, bytes]:
+        """Returns the payloads by key. Omits those that are missing, damaged or cannot be read now.
+
+        Raises:
+            OutOfResources: only with `is_strict`, for a caller that takes an omitted payload for a damaged one.
+        """
+        found = self._read_once(listed, is_strict)
         if len(found) < len(listed):
             # A compaction may have moved a payload and deleted its file during the first attempt.
-            found |= self._read_once([each for each in listed if each[0] not in found])
+            found |= self._read_once([each for each in listed if each[0] not in found], is_strict)
         return found
 
-    def _read_once(self, listed: Iterable[Listed]) -> dict[int, bytes]:
+    def _read_once(self, listed: Iterable[Listed], is_strict: bool = False) -> dict[int, bytes]:
         wanted: dict[PayloadFile, list[int]] = {}
         for key, ref in listed:
             if (place := self.find(key, ref)) is not None:
@@ -91,10 +97,14 @@ class Payloads:
         found = {}
         for file, positions in wanted.items():
             positions.sort()
-            with suppress(OSError), closing(self._files.open_readonly(file.path)) as opened:
-                for position, data in zip(positions, file.read(opened, positions), strict=True):
-                    if data is not None:
-                        found[file.keys[position]] = data
+            try:
+                with closing(self._files.open_readonly(file.path)) as opened:
+                    for position, data in zip(positions, file.read(opened, positions), strict=True):
+                        if data is not None:
+                            found[file.keys[position]] = data
+            except OSError as error:
+                if is_strict and error.errno in _RESOURCE_ERRNOS:
+                    raise OutOfResources(str(error)) from error
         return found
 
     def check(self, listed: Sequence[Listed]) -> dict[int, bytes]:
