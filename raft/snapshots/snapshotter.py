@@ -32,6 +32,7 @@ from ..disk import DiskClosed
 from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
+from ..payloads.verifying import PayloadVerifier
 from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..pulse import Pulse
 from ..requests.proposals import Proposals
@@ -94,6 +95,7 @@ class Snapshotter:
         self._storage = storage
         self.keeper = PayloadKeeper(node, storage.payloads, self._start)
         self.reader = PayloadReader(node, storage.payloads, transport, self._start)
+        self.verifier = PayloadVerifier(node, storage.payloads, self.keeper, self._start)
         self._sending = SnapshotSending(node, storage, transport, self.keeper)
         self._receiving = SnapshotReceiving(node, storage, self.keeper, self.reader, self._start)
         node.pulse.listeners.append(self._tend_payloads)
@@ -175,6 +177,7 @@ class Snapshotter:
                 node.proposals.pace_ms = min(PACE_MS, node.config.leader_wait_ms // 4)
             return
         self.reader.maybe_restore()
+        self.verifier.on_pulse()
         is_wanted = self.is_requested or self.reader.wants_snapshot or self.keeper.wants_snapshot(self.interval.bytes)
         if is_wanted and node.core.now_ms >= self._not_before_ms:
             self._begin_taking()

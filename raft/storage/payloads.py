@@ -117,6 +117,22 @@ class Payloads:
                 self.damaged[key] = ref
         return found
 
+    def next_used_file(self, after: int) -> PayloadFile | None:
+        """Returns the first file that has a used payload and a number above `after`, or None."""
+        return next((file for file in self._by_number.values() if file.number > after and file.used_bytes), None)
+
+    def maybe_replace(self, file: PayloadFile) -> bool:
+        """Moves the payloads of a file to a new one if its index on disk is damaged, and then returns True. The index
+        in memory still finds them, but a restart would lose them all. Raises like `add`."""
+        try:
+            open_payload_file(self._files, file.path, file.number)
+        except (CorruptPayloads, UnknownFormat, OSError):
+            number = self.last_number
+            # Unused payloads move too, because a hold or a snapshot in progress may need them.
+            self._move([each for each in file.listed() if (place := self.find(*each)) and place[0] is file])
+            return self.last_number > number
+        return False
+
     def add(self, payloads: Iterable[Payload]) -> None:
         """Durably writes the payloads to one new file, except those that are safe on disk already.
 

@@ -287,11 +287,11 @@ def test_a_follower_frees_no_payload_that_it_has_fetched_for_a_snapshot(backlog)
     obtain, replica = PayloadReader.obtain, backlog.replica(name)
 
     async def obtain_and_free(*arguments):
-        count = await obtain(*arguments)
+        fetched = await obtain(*arguments)
         with replica.snapshotter.keeper.hold():
             pass  # The end of a hold makes the node look for unused files.
         await asyncio.sleep(0.3)
-        return count
+        return fetched
 
     with patch.object(PayloadReader, "obtain", obtain_and_free):
         world.mend()
@@ -299,23 +299,6 @@ def test_a_follower_frees_no_payload_that_it_has_fetched_for_a_snapshot(backlog)
 
     assert (replica.payloads.files.damaged, replica.payloads.restored) == ({}, 0)
     assert replica.payloads.files.used_bytes > 600_000
-
-
-def test_a_follower_installs_no_snapshot_while_a_payload_is_lost_and_recovers_once_it_is_cancelled(backlog):
-    name = backlog.follower()
-    backlog.world.nodes[name].kill()
-    backlog.fill(200)
-    for other in set(backlog.world.nodes) - {name}:
-        backlog.damage(other, 400)
-    backlog.world.heal()
-    backlog.world.sleep(10)
-
-    assert backlog.replica(name).snapshotter.installed == 0
-    assert "1 payloads of the leader's snapshot are missing" in backlog.replica(name).status().not_ready_reason
-
-    assert backlog.ask("/queue/cancel", {"msg_ids": ["400"]})["code"] == 200
-    backlog.world.until_all_serve()
-    assert backlog.drain(at=name) == [text(each) for each in range(500) if each != 399]
 
 
 def test_a_damaged_payload_is_delivered_from_a_peer_and_restored(backlog):

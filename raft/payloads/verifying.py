@@ -1,0 +1,78 @@
+"""Reads the payload files slowly in the background, so that damage is found while another node still has a copy.
+
+`raft.payloads.reading` restores the payloads that are found damaged. The node's pulse starts each step, so the
+verification needs no timer.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from mufakat_server.common.telemetry.logs import get_logger
+
+from ..payload_refs import bytes_of, in_groups
+from ..storage import DiskFull
+from ..storage.payloads import Payloads
+from .keeper import PayloadKeeper, PayloadNode, StartTask
+
+#: One step reads at most this many bytes of payloads, or one larger payload. Snapshots wait for a running step.
+STEP_BYTES_MAX = 1 << 20
+BYTES_PER_SECOND_MAX = 1 << 20
+#: The pause between the start of the node and the first pass over all files, and the pause after each pass.
+FIRST_PAUSE_MS = 60_000
+PASS_PAUSE_MS = 600_000
+
+logger = get_logger("raft.payloads")
+
+
+class _Step(NamedTuple):
+    read_bytes: int
+    #: The name of the file that this step has replaced because its index was damaged, or "".
+    replaced: str = ""
+
+
+def _steps(files: Payloads) -> Iterator[_Step]:
+    """Performs one pass. Advance it on the snapshot thread. It leaves newer files to the next pass, so that it ends."""
+    number, last_number = 0, files.last_number
+    while (file := files.next_used_file(number)) is not None and file.number <= last_number:
+        number = file.number
+        with suppress(DiskFull):  # The next pass tries again.
+            if files.maybe_replace(file):
+                yield _Step(file.size, file.path.name)
+        for group in in_groups(file.listed_used(), STEP_BYTES_MAX):
+            files.check(group)
+            yield _Step(bytes_of(group))
+
+
+class PayloadVerifier:
+    def __init__(self, node: PayloadNode, files: Payloads, keeper: PayloadKeeper, start: StartTask) -> None:
+        self._node = node
+        self._files = files
+        self._keeper = keeper
+        self._start = start
+        self._steps = _steps(files)
+        self._task: asyncio.Task[None] | None = None
+        #: The earliest time of the next step.
+        self._due_ms = node.core.now_ms + FIRST_PAUSE_MS
+        #: The bytes that were read since the node started.
+        self.verified_bytes = 0
+
+    def on_pulse(self) -> None:
+        """Starts the next step if it is due."""
+        if self._files.used_bytes and self._node.core.now_ms >= self._due_ms and self._task is None:
+            self._task = self._start(self._step(), "verify payloads")
+
+    async def _step(self) -> None:
+        node = self._node
+        step = await node.disk.run_aside(partial(next, self._steps, None))
+        self._task = None
+        if step is None:
+            self._steps, self._due_ms = _steps(self._files), node.core.now_ms + PASS_PAUSE_MS
+            return
+        self.verified_bytes += step.read_bytes
+        self._due_ms = node.core.now_ms + 1000 * step.read_bytes // BYTES_PER_SECOND_MAX
+        if step.replaced:
+            logger.warning("a payload file with a damaged index was replaced", group=node.group, file=step.replaced)
+            self._keeper.on_garbage()
