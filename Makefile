@@ -190,6 +190,7 @@ sim-admission: $(DEV)  ## try every order of a few wipes, stops, starts, cuts an
 
 sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.simulation --payloads --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
 
 sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed catches each
 	@$(BIN)/python -m tests.simulation --selftest

@@ -96,7 +96,7 @@ class Metrics:
     mufakat_group_too_new = GaugeFamily("1 if this node's release is too old for its data of the group", "group")
     mufakat_payloads_damaged = GaugeFamily("Payloads that are known to be damaged or missing on this node", "group")
     mufakat_payloads_restored_total = CounterFamily("Damaged payloads that were restored from other nodes", "group")
-    mufakat_payloads_verified_bytes_total = CounterFamily("Payload bytes that were verified in the background", "group")
+    mufakat_payloads_verified_bytes_total = CounterFamily("Payload bytes verified in the background", "group")
     mufakat_payload_files_bytes = GaugeFamily("Total size of the group's payload files", "group")
     mufakat_data_put_aside_total = CounterFamily("Times that this node moved damaged group data aside", "group")
     mufakat_backup_due_timestamp_seconds = GaugeFamily(

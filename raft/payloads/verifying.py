@@ -34,7 +34,7 @@ class _Step(NamedTuple):
 
 
 def _steps(files: Payloads) -> Iterator[_Step]:
-    """Performs one pass. Advance it on the snapshot thread. It leaves newer files to the next pass, so that it ends."""
+    """Performs one pass. Advance it on the snapshot thread. Newer files wait for the next pass."""
     number, last_number = 0, files.last_number
     while (file := files.next_used_file(number)) is not None and file.number <= last_number:
         number = file.number

@@ -166,8 +166,8 @@ class Payloads:
         self._stuck.clear()
 
     def free(self, held: Manifest = ()) -> bool:
-        """Deletes the files without kept payloads, and compacts some files into one. `held` has the pages that backups
-        and transfers need. Returns True if another call may free more. Raises like `add`."""
+        """Deletes the files without kept payloads, and compacts some files into one. `held` has the pages that
+        backups and transfers need. Returns True if another call may free more. Raises like `add`."""
         self._mark_held(set(held).difference(self.manifest))
         files = [file for number, file in self._by_number.items() if number <= self._settled_number]
         self._delete([file for file in files if not file.kept_bytes])

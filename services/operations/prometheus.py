@@ -98,7 +98,8 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
             if node.machine.payloads is not None:
                 yield metrics.mufakat_payloads_damaged, (group,), node.payloads.damaged
                 yield metrics.mufakat_payloads_restored_total, (group,), node.payloads.restored
-                yield metrics.mufakat_payloads_verified_bytes_total, (group,), node.snapshotter.verifier.verified_bytes
+                verifier = node.snapshotter.verifier
+                yield metrics.mufakat_payloads_verified_bytes_total, (group,), verifier.verified_bytes
                 yield metrics.mufakat_payload_files_bytes, (group,), node.payloads.files.file_bytes
             if status.read_lease_ms is not None:
                 yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0

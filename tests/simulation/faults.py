@@ -236,6 +236,14 @@ class Faults:
             each.reset_by_network()
         return _nothing
 
+    def _leave_one_peer(self, node: Node, peer: Node, *, resets_all: bool) -> Undo:
+        """Lets `node` reach only `peer`, and resets its connections to the other nodes, or all its connections."""
+        others = [host for host in self._others(node) if host is not peer.host]
+        for each in tuple(node.host.sockets):
+            if each.peer is not None and (resets_all or each.peer.host in others):
+                each.reset_by_network()
+        return self._cut([(node.host, host) for host in others], f"{node.name} reaches only {peer.name}")
+
     def _lossy(self) -> Undo:
         return self._change("the network loses bytes", self._world.network.links(), "loss_permille", 100, 0)
 
@@ -277,8 +285,8 @@ class Faults:
         node.disk.hang()
         return self._undo_by(f"the disk of {node.name} goes on", node.disk.resume)
 
-    def _full_disk(self) -> Undo:
-        node = self._any()
+    def _full_disk(self, node: Node | None = None) -> Undo:
+        node = node or self._any()
         return self._change(f"the disk of {node.name} is full", [node.disk], "is_full", True, False)
 
     def _failing_sync(self) -> Undo:

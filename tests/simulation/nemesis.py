@@ -11,6 +11,7 @@ from mufakat_server.services.simulation.node import Node
 from tests.simulation.busy_host import BusyHost
 from tests.simulation.faults import SLOW_DISK_S, Faults, Undo
 from tests.simulation.large_commits import MOMENTS, moment_at_leader
+from tests.simulation.payloads import COPY_FAULTS
 from tests.simulation.plan import CONFINED, Plan
 
 if TYPE_CHECKING:
@@ -194,6 +195,33 @@ class Nemesis(Faults):
         if number not in self._run.left_out.faults:
             self._aim(strike, MOMENTS[(plan.seed + number) % 2], AIM_US_MAX if plan.sizes else 0)
         self._after(plan.fault_gap_s * gap_s, self._next)
+
+    def _disturbed_copy(self) -> Undo | None:
+        """Cuts a follower off, so that it will need a snapshot. A second fault hits the next copy of payloads."""
+        random, payloads, node = self._random, self._run.payloads, self._any()
+        if node is self._world.leader("queue"):
+            return None
+
+        def strike(follower: Node, leader: Node) -> None:
+            if self._stopped:
+                return
+            kind, role = random.choice(COPY_FAULTS)
+            target = leader if role == "leader" else follower
+            self._random, self._chosen = random, [target]
+            if kind == "damage":
+                if not payloads.damage(leader, random, lacked_by=follower):
+                    return
+                undo = self._leave_one_peer(follower, leader, resets_all=False)
+            elif kind == "reset_connections":
+                undo = self._leave_one_peer(follower, leader, resets_all=True)
+            else:
+                undo = getattr(self, "_" + kind)(target)
+            self._world.count(f"payloads: {kind} of the {role} during a copy")
+            spans = self._meet(kind)
+            self._after(self._plan.fault_length_s * random.uniform(0.5, 1.8), lambda: self._undo(undo, spans))
+
+        payloads.copy_faults.append(strike)
+        return self._cut_node(node)
 
     def _aim(self, strike: Callable[[], None], moment: str, left_us: int) -> None:
         if left_us > 0 and moment_at_leader(self._world) != moment:

@@ -7,7 +7,7 @@ node hides a lost payload by fetching it from a peer. So the checks here look at
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,8 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.payload_refs import Listed, PayloadRef, listed_in_all
 from mufakat_server.raft.payloads import keeper
 from mufakat_server.raft.payloads.copying import PayloadCopy
+from mufakat_server.raft.payloads.verifying import PayloadVerifier
+from mufakat_server.raft.snapshots.transfer import SnapshotReceiving
 from mufakat_server.raft.storage import payloads as storage
 from mufakat_server.raft.storage.payload_file import PAYLOADS_SUFFIX, PayloadFile
 from mufakat_server.raft.storage.payloads import Payloads
@@ -36,10 +38,16 @@ if TYPE_CHECKING:
 FIRST_BACKLOG, BATCH, PAUSE_S = 80, 10, 0.3
 DAMAGES = ("bit flipped", "truncated", "deleted")
 DELIVERIES = ("payloads: delivered from disk", "payloads: delivered from memory")
+#: The faults that hit a running copy of payloads, each with its target.
+COPY_FAULTS = (
+    *((kind, "leader") for kind in ("freeze", "kill", "cut_node", "damage")),
+    *((kind, "follower") for kind in ("power_off", "cut_node", "full_disk", "reset_connections")),
+)
 #: Coverage counters that a campaign must reach.
 PAYLOAD_PATHS = (
     *DELIVERIES,
     *(f"payloads: file {damage}" for damage in DAMAGES),
+    *(f"payloads: {kind} of the {role} during a copy" for kind, role in COPY_FAULTS if kind != "damage"),
     "payloads: compaction",
     "payloads: copy",
     "payloads: damage found",
@@ -48,10 +56,17 @@ PAYLOAD_PATHS = (
     "payloads: pop repeated",
     "payloads: popped from disk",
     "payloads: snapshot loaded",
+    "payloads: verification step",
     "log: payloads were restored from peers",
     "log: snapshot installed",
 )
-RARE_PAYLOAD_PATHS = ("payloads: copy abandoned",)
+RARE_PAYLOAD_PATHS = (
+    "payloads: compaction with held payloads",
+    "payloads: copy abandoned",
+    "payloads: damage of the leader during a copy",
+    "payloads: installed with damage",
+    "log: a payload file with a damaged index was replaced",
+)
 
 
 class BacklogClient(QueueClient):
@@ -100,17 +115,28 @@ class PayloadChecks:
         #: The only node whose files are damaged in this run, and the keys in these files.
         self._victim: Node | None = None
         self._damaged_keys: set[int] = set()
+        #: The nodes that have installed a snapshot without damaged payloads. They may lack the same keys.
+        self._heirs: set[str] = set()
+        #: The faults that wait for a copy of payloads. Each is called with the follower and the leader.
+        self.copy_faults: list[Callable[[Node, Node], None]] = []
+        self._random = Random(f"payloads {run.plan.seed}")
         #: The payloads that were loaded for clients, by `id`. Keeping them prevents the reuse of an `id`.
         self._loaded: dict[int, bytes] = {}
 
     # Damage
 
-    def damage(self, node: Node, random: Random) -> bool:
-        """Damages a payload file of `node`, or of the node that was chosen first. Returns False if there is none."""
+    def damage(self, node: Node, random: Random, lacked_by: Node | None = None) -> bool:
+        """Damages a payload file of `node`, or of the node that was chosen first. Returns False if there is none.
+        With `lacked_by`, the file must belong to `node`, and have a payload that `lacked_by` lacks."""
+        follower = lacked_by and _replica(lacked_by)
+        if follower and self._victim not in (None, node):
+            return False
         node = self._victim or node
         replica = _replica(node)
         files = [] if replica is None else list(replica.payloads.files._by_number.values())
         files = [file for file in files if file.used_bytes and self._may_damage(node, file)]
+        if follower:
+            files = [file for file in files if follower.payloads.files.lacking(file.listed_used())]
         if not files:
             return False
         # The oldest file has the messages that are delivered next.
@@ -186,11 +212,13 @@ class PayloadChecks:
         with ExitStack() as stack:
             for owner, name in (
                 (RaftNode, "start"), (Payloads, "use"), (Payloads, "free"), (Payloads, "check"),
-                (PayloadLoader, "load"), (consuming, "ask"),
+                (PayloadLoader, "load"), (consuming, "ask"), (PayloadCopy, "_attempt"),
+                (SnapshotReceiving, "_install"),
             ):  # fmt: skip
-                stack.enter_context(_wrapped(owner, name, getattr(self, f"_{name}")))
+                stack.enter_context(_wrapped(owner, name, getattr(self, "_" + name.lstrip("_"))))
+            stack.enter_context(_wrapped(keeper.PayloadKeeper, "_free", self._free_later))
             for owner, name, counter in (
-                (PayloadCopy, "__init__", "copy"), (PayloadCopy, "cancel", "copy abandoned"),
+                (PayloadVerifier, "_step", "verification step"), (PayloadCopy, "cancel", "copy abandoned"),
                 (snapshotting, "on_long_copy", "long copy"), (Payloads, "_remove", "file freed"),
             ):  # fmt: skip
                 stack.enter_context(_wrapped(owner, name, self._counting(f"payloads: {counter}")))
@@ -202,8 +230,9 @@ class PayloadChecks:
 
     def _check_missing(self, payloads: Payloads, keys: Iterable[int], when: str) -> None:
         node = self._node_of(payloads)
-        missing = {*keys} - (self._damaged_keys if node is self._victim else set())
-        if node is not None and missing:
+        if node is None:
+            return
+        if missing := {*keys} - (self._damaged_keys if node is self._victim or node.name in self._heirs else set()):
             self._run.fail(f"{node.name} lacks payloads {when}: {sorted(missing)}")
 
     # Wrappers. Each receives the original function first.
@@ -223,6 +252,29 @@ class PayloadChecks:
             disk.delay_s = max(disk.delay_s, self._run.plan.sync_s)
         start(node)
 
+    async def _attempt(self, attempt, copy: PayloadCopy, leader: str) -> None:
+        world, task = self._world, asyncio.current_task()
+        world.count("payloads: copy")
+
+        def maybe_strike() -> None:
+            if self.copy_faults and not task.done() and (follower := self._node_of(copy._files)):
+                self.copy_faults.pop(0)(follower, world.nodes[leader])
+
+        # A copy takes a few round trips.
+        world.loop.after(self._random.choice((0, 1, 3)) * self._run.plan.delay_us[1], maybe_strike)
+        await attempt(copy, leader)
+
+    def _install(self, install, receiving: SnapshotReceiving, copy: PayloadCopy, chunk):
+        if copy.damaged:
+            self._world.count("payloads: installed with damage")
+            self._heirs.add(chunk.message.to)
+        return install(receiving, copy, chunk)
+
+    async def _free_later(self, free, payload_keeper: keeper.PayloadKeeper, settled: asyncio.Future[None]) -> None:
+        await settled
+        await asyncio.sleep(self._random.uniform(0, self._run.plan.freeing_delay_s))
+        await free(payload_keeper, settled)
+
     def _use(self, use, payloads: Payloads, index, manifest) -> None:
         is_first = not payloads.index
         use(payloads, index, manifest)
@@ -237,6 +289,8 @@ class PayloadChecks:
         has_compacted = free(payloads, *arguments)
         if has_compacted:
             self._world.count("payloads: compaction")
+            if payloads._held_pages:
+                self._world.count("payloads: compaction with held payloads")
         node = self._node_of(payloads)
         if (replica := node and _replica(node)) and replica.snapshotter.restoring is None:
             lacking = payloads.lacking(_references(replica))

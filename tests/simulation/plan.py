@@ -143,6 +143,8 @@ PAYLOAD_LIMITS: dict[str, tuple[float, ...]] = {
     "raft.storage.payloads.BUCKET_BITS": (2, 10),
     "raft.payloads.keeper.UNUSED_BYTES_MIN": (50, 500),
     "raft.payloads.reading.RESTORE_PAUSE_SECONDS": (0.5,),
+    "raft.payloads.verifying.FIRST_PAUSE_MS": (0, 3_000),
+    "raft.payloads.verifying.PASS_PAUSE_MS": (500, 3_000),
     "raft.peer_messages.FETCH_BYTES_MAX": (100, 1_000),
     "raft.snapshots.transfer.POLL_SECONDS": (0.005, 0.1),
 }
@@ -290,6 +292,11 @@ class Plan(SimpleNamespace):
             self.fault_gap_s /= 2
         #: Range of the duration of a sync. If syncs take no time, no fault or request meets a half-written snapshot.
         self.sync_s = random.choice(((0.0, 0.0), (0.001, 0.01), (0.005, 0.03)))
+        #: Maximum time for which the freeing of files waits for earlier reads. The next snapshot may begin meanwhile.
+        self.freeing_delay_s = random.choice((0.0, 0.2))
+        if self.node_count >= 3 and random.random() < 0.6:
+            self.faults["disturbed_copy"] = sum(self.faults.values())
+            self.duration_s, self.fault_gap_s, self.fault_length_s = 6.0, 0.8, 0.8
 
     def _draw_sizes(self, seed: int) -> None:
         """Makes large commits frequent, together with changes of the leader and snapshots."""

@@ -77,13 +77,14 @@ async def hang(_):
 @pytest.mark.parametrize("stays", [0, 1], ids=["all messages leave", "each file keeps a message"])
 def test_a_follower_that_needs_snapshot_after_snapshot_fills_no_disk(group, stays):
     backlog, leader = group.backlog, group.backlog.replica(group.leader)
-    # The backlog is so large that the leader neither keeps its log for the follower nor throttles the writer.
-    leader.config = replace(leader.config, core=replace(leader.config.core, catch_up_bytes_max=200_000))
-    backlog.fill(300, at=group.leader)
+    # The leader neither keeps its log for the follower nor throttles the writer.
+    leader.config = replace(leader.config, core=replace(leader.config.core, catch_up_bytes_max=100_000))
+    leader.core.config = replace(leader.core.config, catch_up_slowing_ms=0)
+    backlog.fill(60, at=group.leader)
 
     with delayed("obtain", 0.5):
         group.begin_copy()
-        for first in range(1, 3000, 60):
+        for first in range(1, 1800, 60):
             backlog.fill(60, at=group.leader)
             ids = [str(each) for each in range(first, first + 60) if each % 20 >= stays]
             assert backlog.ask("/queue/cancel", {"msg_ids": ids}, at=group.leader)["code"] == 200

@@ -16,6 +16,22 @@ BUGS = (
         symptom="a follower acknowledges a snapshot while it still fetches the payloads",
     ),
     Bug(
+        "missing_reply_counts_as_damage",
+        "raft.payloads.copying:PayloadCopy._attempt",
+        "(leader, key) in unreadable",
+        "True",
+        group=PAYLOADS,
+        symptom="a follower installs a snapshot without intact payloads, because a request for them has failed",
+    ),
+    Bug(
+        "fetched_payloads_are_freed",
+        "raft.payloads.keeper:PayloadKeeper._free",
+        "*self._incoming, ",
+        "",
+        group=PAYLOADS,
+        symptom="a follower deletes the payloads of the snapshot that it is about to install",
+    ),
+    Bug(
         "payload_file_is_not_synced",
         "raft.storage.atomic_file:write_atomically",
         "file.sync()",
