@@ -33,6 +33,8 @@ from .inodes import Directory, Inode, Node, PowerLoss
 CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
+#: A sync with limited throughput ends at most this long after the limit is removed.
+WORN_STEP_SECONDS = 1.0
 
 #: An open file or lock is valid while its `generation` equals `Disk.generation`. Closing sets it to `CLOSED`.
 CLOSED = -1
@@ -144,6 +146,9 @@ class Disk:
         if sync_bytes is not None and self.is_slow:
             self._count("fault: slow disk")
             worn_s = sync_bytes / self.bytes_per_s if self.bytes_per_s else 0.0
+            while worn_s > WORN_STEP_SECONDS:
+                self._pause(WORN_STEP_SECONDS)
+                worn_s = worn_s - WORN_STEP_SECONDS if self.bytes_per_s else 0.0
             self._pause(worn_s + (self._random.uniform(*self.delay_s) if self.delay_s[1] > 0 else 0.0))
         if user.generation != self.generation:
             raise os_error(errno.EBADF, path)

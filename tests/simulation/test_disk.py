@@ -211,6 +211,17 @@ def test_only_syncs_take_time_and_low_throughput_makes_them_longer() -> None:
     assert 0.5 <= pauses[0] <= 0.7 and 0.75 <= pauses[1] <= 0.95
 
 
+def test_a_long_sync_ends_soon_after_the_disk_is_healed() -> None:
+    pauses: list[float] = []
+    disk = new_disk(1, lambda seconds: pauses.append(seconds) or disk.heal())
+    file = written(disk.files, DIRECTORY / "a", bytes(10_000))
+    disk.bytes_per_s = 1_000
+
+    file.sync()
+
+    assert sum(pauses) == 1
+
+
 def test_data_written_during_a_sync_needs_another_sync() -> None:
     """The disk may already have flushed that part of the file."""
 

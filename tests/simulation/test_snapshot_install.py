@@ -226,7 +226,8 @@ def test_leader_without_a_state_serves_after_the_restore(gap):
     gap.begin()
 
     for group in world.groups:
-        world.leader(group).context.nodes[group].transfer_leadership("n3")
+        leader = world.leader(group)
+        leader.process.call_soon(leader.context.nodes[group].transfer_leadership, "n3")
     world.until(lambda: all(each.leads for each in gap.replicas), 10, "n3 leads")
     world.sleep(11)
     gap.end()
