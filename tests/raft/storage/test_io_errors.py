@@ -73,7 +73,8 @@ def test_an_error_at_any_operation_stops_all_writing_and_a_restart_recovers(work
     reads must survive a later power loss."""
     for files, oracle, fault in interrupted(work, errno.EIO):
         oracle.storage.close(seal=False)
-        assert fault.after == []
+        # Only a received snapshot whose sync has failed is still deleted.
+        assert all(each.startswith("remove ") and each.endswith(".part") for each in fault.after)
         files.restart()
         state = check_recovered(*opened(files), oracle.allowed)
         for image in files.freeze().images():

@@ -97,6 +97,10 @@ def check_dump(world: World, group: str) -> None:
 
 def test_http_requests_are_described_without_their_values():
     with world_with() as world:
+        # Only the second leader of a group writes a no-op.
+        world.nodes["n1"].kill()
+        world.heal()
+        world.until_all_serve()
         wait_raised(world)
         request(world, "/lock/acquire", {"key": "A", "client_id": S, "value": S}, headers={"Idempotency-Key": S})
         request(world, "/lock/release", {"key": "A", "client_id": S})
