@@ -5,14 +5,16 @@ A missing reply never counts, because the leader may have the only copy.
 """
 
 import asyncio
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from ..core.messages import InstallSnapshot
-from ..core.types import NodeId, SnapshotMeta, Term
-from ..payload_refs import Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
+from ..core.types import EntryKind, NodeId, SnapshotMeta, Term
+from ..payload_refs import Listed, Manifest, Payload, bytes_of, in_groups, listed_in, listed_in_all, page_of, ref_of
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
+from ..yielding import in_slices
 from .keeper import PayloadNode, StartTask
 from .reading import PayloadReader
 
@@ -28,6 +30,17 @@ def lacking_in(files: Payloads, manifest: Manifest) -> Lacking:
     """Call this on the snapshot thread."""
     pages = [page_of(lacking) for page in manifest if (lacking := files.lacking(listed_in(page)))]
     return Lacking(pages, sum([bytes_of(listed_in(page)) for page in pages]))
+
+
+async def find_by_ref(commands: Iterable[Iterable[bytes]], refs: set[int]) -> dict[int, bytes]:
+    """Searches the byte strings of each command for `refs`. Omits a reference that different byte strings share."""
+    found: dict[int, bytes] = {}
+    ambiguous: set[int] = set()
+    async for byte_strings in in_slices(commands):
+        for data in byte_strings:
+            if (ref := ref_of(data)) in refs and found.setdefault(ref, data) != data:
+                ambiguous.add(ref)
+    return {ref: data for ref, data in found.items() if ref not in ambiguous}
 
 
 class PayloadCopy:
@@ -93,7 +106,10 @@ class PayloadCopy:
     async def _attempt(self, leader: NodeId) -> None:
         """Copies the payloads that earlier attempts have not copied."""
         sources = self._reader.sources(leader)
-        done = missing = damaged = 0
+        # Take these first. Otherwise an entry could be applied between the searches of the state and of the log.
+        commands = self._unapplied_commands()
+        damaged: list[Listed] = []
+        done = missing = 0
         try:
             for group in in_groups(listed_in_all(self._lacking), payloads.FILE_BYTES):
                 lacking = partial(self._node.disk.run_aside, partial(self._files.lacking, group))
@@ -101,9 +117,29 @@ class PayloadCopy:
                 left = await lacking()
                 done += bytes_of(group) - bytes_of(left)
                 missing += len(left)
-                damaged += sum([(leader, key) in unreadable for key, _ in left])
+                damaged += [(key, ref) for key, ref in left if (leader, key) in unreadable]
                 self.left_bytes = min(self.left_bytes, self.size - done)
+            saved = await self._save_from(commands, damaged) if damaged else []
         except DiskFull:
             self.is_disk_full = True
         else:
-            self.is_disk_full, self.damaged, self.unavailable = False, damaged, missing - damaged
+            self.is_disk_full = False
+            self.damaged, self.unavailable = len(damaged) - len(saved), missing - len(damaged)
+            self.left_bytes = min(self.left_bytes, self.size - done - bytes_of(saved))
+
+    def _unapplied_commands(self) -> list[bytes]:
+        log = self._node.core.log
+        first = max(log.first_index, self._node.applier.applied_index + 1)
+        entries = map(log.entry, range(first, min(log.last_index, self.meta.index) + 1))
+        return [entry.data for entry in entries if entry.kind == EntryKind.COMMAND]
+
+    async def _save_from(self, commands: Sequence[bytes], wanted: Sequence[Listed]) -> list[Listed]:
+        """Durably writes the wanted payloads that the commands contain, and returns them. The snapshot replaces the
+        log, which may have the last copy. Raises like `Payloads.add`."""
+        # A payload gets its key only when its command is applied, so the reference must identify it.
+        found = await find_by_ref(map(self._node.machine.byte_strings_in, commands), {ref for _, ref in wanted})
+        saved = [(key, ref) for key, ref in wanted if ref in found]
+        for group in in_groups(saved, payloads.FILE_BYTES):
+            added = [Payload(key, ref, found[ref]) for key, ref in group]
+            await self._node.disk.run_aside(partial(self._files.add, added))
+        return saved

@@ -18,7 +18,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyCon
 
 from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
-from .envelope import BATCH_OP, join_commands, unpack_command
+from .envelope import BATCH_OP, byte_strings_in, join_commands, unpack_command
 from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, result_of
 from .key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
@@ -131,6 +131,7 @@ class ReplicatedMachine(Generic[MachineT]):
     """
 
     join = staticmethod(join_commands)
+    byte_strings_in = staticmethod(byte_strings_in)
 
     def __init__(
         self,

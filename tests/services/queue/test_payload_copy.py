@@ -9,10 +9,13 @@ from unittest.mock import AsyncMock, patch
 import aiohttp
 import pytest
 
-from mufakat_server.raft.payload_refs import listed_in_all
+from mufakat_server.raft.payload_refs import listed_in_all, ref_of
+from mufakat_server.raft.payloads.copying import find_by_ref
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage.backup import backup_payloads
 from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
+from mufakat_server.services.base.replicated.envelope import byte_strings_in, encode_command, join_commands
+from mufakat_server.services.queue.replicated.commands import Enqueue
 from tests.services.queue.test_payloads_on_disk import FILE_BYTES, backlog_of, text
 
 pytestmark = pytest.mark.long
@@ -200,6 +203,32 @@ def test_a_follower_saves_the_last_copy_of_a_payload_from_the_state_that_it_repl
         group.wait_installed()
 
     assert group.backlog.drain(at=group.lagging) == [*map(text, range(COUNT))]
+
+
+def test_a_follower_saves_the_last_copy_of_a_payload_from_the_log_that_it_replaces(group: Group) -> None:
+    node = group.world.nodes[group.lagging]
+    node.kill()
+    node.start()
+    group.world.sleep(3)
+    assert not group.follower.applier.applied_index
+    for name in (group.leader, group.other):
+        group.backlog.damage(name, 7)
+
+    group.world.mend()
+    group.wait_installed()
+
+    assert not group.follower.payloads.files.damaged
+    assert group.backlog.drain(at=group.leader) == [*map(text, range(COUNT))]
+
+
+async def test_the_search_of_the_log_reads_batches_and_skips_an_ambiguous_reference() -> None:
+    sent = [b"twice", b"plumless", b"twice", b"buckeroo", b"unwanted"]
+    assert ref_of(b"plumless") == ref_of(b"buckeroo")
+    entry = join_commands([encode_command(Enqueue("q", each)) for each in sent])
+
+    found = await find_by_ref([byte_strings_in(entry)], {ref_of(b"twice"), ref_of(b"plumless")})
+
+    assert found == {ref_of(b"twice"): b"twice"}
 
 
 @pytest.mark.parametrize("fault", ["timeout", "wrong bytes", "no descriptors"])
