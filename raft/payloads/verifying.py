@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from ..payload_refs import bytes_of, in_groups
+from ..payload_refs import Listed, bytes_of, in_groups
 from ..storage import DiskFull
+from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
 from .keeper import PayloadKeeper, PayloadNode, StartTask
 
@@ -33,16 +34,26 @@ class _Step(NamedTuple):
     replaced: str = ""
 
 
+def _maybe_check(files: Payloads, listed: list[Listed]) -> bool:
+    """Returns False if a file cannot be opened now. That is no damage, and a repair would fail and stop the node."""
+    try:
+        files.check(listed, is_strict=True)
+    except OutOfResources:
+        return False
+    return True
+
+
 def _steps(files: Payloads) -> Iterator[_Step]:
     """Performs one pass. Advance it on the snapshot thread. Newer files wait for the next pass."""
     number, last_number = 0, files.last_number
     while (file := files.next_used_file(number)) is not None and file.number <= last_number:
         number = file.number
-        with suppress(DiskFull):  # The next pass tries again.
+        with suppress(DiskFull, OutOfResources):  # The next pass tries again.
             if files.maybe_replace(file):
                 yield _Step(file.size, file.path.name)
         for group in in_groups(file.listed_used(), STEP_BYTES_MAX):
-            files.check(group)
+            while not _maybe_check(files, group):
+                yield _Step(0)
             yield _Step(bytes_of(group))
 
 

@@ -103,13 +103,13 @@ class Payloads:
                         if data is not None:
                             found[file.keys[position]] = data
             except OSError as error:
-                if is_strict and error.errno in _RESOURCE_ERRNOS:
-                    raise OutOfResources(str(error)) from error
+                if is_strict:
+                    _check_resources(error)
         return found
 
-    def check(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+    def check(self, listed: Sequence[Listed], *, is_strict: bool = False) -> dict[int, bytes]:
         """Works like `read`, and updates `damaged`."""
-        found = self._read_once(listed)
+        found = self._read_once(listed, is_strict)
         for key, ref in listed:
             if key in found:
                 self.damaged.pop(key, None)
@@ -123,10 +123,11 @@ class Payloads:
 
     def maybe_replace(self, file: PayloadFile) -> bool:
         """Moves the payloads of a file to a new one if its index on disk is damaged, and then returns True. The index
-        in memory still finds them, but a restart would lose them all. Raises like `add`."""
+        in memory still finds them, but a restart would lose them all. Raises OutOfResources, or like `add`."""
         try:
             open_payload_file(self._files, file.path, file.number)
-        except (CorruptPayloads, UnknownFormat, OSError):
+        except (CorruptPayloads, UnknownFormat, OSError) as error:
+            _check_resources(error)
             number = self.last_number
             # Unused payloads move too, because a hold or a snapshot in progress may need them.
             self._move([each for each in file.listed() if (place := self.find(*each)) and place[0] is file])
@@ -249,6 +250,12 @@ class Payloads:
         # The directory needs no sync. A file that returns after a power loss is unused, and is deleted again.
         with suppress(FileNotFoundError):
             self._files.remove(path)
+
+
+def _check_resources(error: Exception) -> None:
+    """Raises OutOfResources if `error` was caused by a limit of the process or the system, and not by the file."""
+    if isinstance(error, OSError) and error.errno in _RESOURCE_ERRNOS:
+        raise OutOfResources(str(error)) from error
 
 
 def _buckets(file: PayloadFile) -> set[int]:

@@ -297,9 +297,9 @@ class PayloadChecks:
             self._check_missing(payloads, [key for key, _ in lacking], "after it freed files")
         return has_compacted
 
-    def _check(self, check, payloads: Payloads, listed) -> dict[int, bytes]:
+    def _check(self, check, payloads: Payloads, listed, **options: bool) -> dict[int, bytes]:
         before = len(payloads.damaged)
-        found = check(payloads, listed)
+        found = check(payloads, listed, **options)
         if len(payloads.damaged) > before:
             self._world.count("payloads: damage found")
         self._check_missing(payloads, payloads.damaged, "in its files")

@@ -1,7 +1,9 @@
 """Tests the background verification of the payload files, on simulated nodes."""
 
+import errno
 from contextlib import closing
-from unittest.mock import patch
+from itertools import chain, repeat
+from unittest.mock import DEFAULT, Mock, patch
 
 import pytest
 
@@ -62,3 +64,21 @@ def test_a_file_with_a_damaged_index_is_replaced_before_a_restart_loses_its_payl
         backlog.world.heal()
         backlog.world.until_all_serve()
         assert backlog.drain() == [*map(text, range(100))]
+
+
+@pytest.mark.parametrize("failures", [1, 1_000_000], ids=["once", "for a long time"])
+def test_a_lack_of_file_descriptors_is_not_damage(failures: int) -> None:
+    with backlog_of(100) as backlog:
+        world, replica = backlog.world, backlog.replica("n1")
+        files, paths = backlog.files("n1")
+        error = OSError(errno.EMFILE, "Too many open files")
+        opening = Mock(wraps=files.open_readonly, side_effect=chain(repeat(error, failures), repeat(DEFAULT)))
+
+        with patch.object(files, "open_readonly", opening), patch.object(files, "create", side_effect=error):
+            world.sleep(20)
+
+        assert opening.called
+        assert (replica.closed, replica.payloads.files.damaged) == (None, {})
+        assert backlog.files("n1")[1] == paths
+        backlog.damage("n1", 30)
+        world.until(lambda: replica.payloads.restored == 1, 20, "the verification continues")
