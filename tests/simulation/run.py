@@ -161,11 +161,13 @@ class Run:
 
     def _may_still_wait(self, client: Client, node: str, path: str) -> bool:
         """A Redis command may wait while the log makes progress. If its node is then partitioned, the timeout of
-        the command and the wait for a leader start at that moment."""
+        the command and the wait for a leader start at that moment, or when that node stops leading."""
         if self._silenced_us is None or node != self.nemesis.silent or not path.endswith(" of Redis"):
             return False
         settings = self.world.settings_of(node)
-        return client.now_us - self._silenced_us < 1000 * (settings.request_timeout_ms + settings.leader_wait_ms)
+        leads_ms = settings.election_timeout_max_ms + settings.heartbeat_ms
+        wait_ms = leads_ms + settings.request_timeout_ms + settings.leader_wait_ms
+        return client.now_us - self._silenced_us < 1000 * wait_ms
 
     def _on_exit(self, node: Node, process: Process, failure: BaseException | None) -> None:
         if failure is not None:
@@ -233,6 +235,8 @@ class Run:
         waits = begin_waits(self)
         self._sleep(BEGUN_S)
         self._stopping = True
+        # A new leader needs a moment to learn that a stopped node has removed its waiters.
+        self.lines.restarted_us = world.loop.now_us
         self.nemesis.stop_all()
         self._until(lambda: not any(each.is_running for each in world.nodes.values()), STOP_S, "all nodes stop")
         check_waits(self, waits)
