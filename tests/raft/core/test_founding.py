@@ -52,7 +52,9 @@ def test_only_the_disks_that_the_first_entry_binds_get_entries(leader):
     assert {request.to for request in leader.run_ms(200).sent(AppendEntries) if request.entries} == {"b"}
 
 
-@pytest.mark.parametrize(("second", "life"), [(EntryKind.NOOP, THEIRS), (EntryKind.COMMAND, OURS)])
+@pytest.mark.parametrize(
+    ("second", "life"), [(EntryKind.NOOP, THEIRS), (EntryKind.COMMAND, OURS)], ids=["draft", "data"]
+)
 def test_leader_of_another_group_replaces_only_a_draft(second, life):
     """Both first entries have the same index and term."""
     node = Replica(disk=Disk(HardState(2), [first_entry(OURS), entry(2, 2, kind=second)]))
