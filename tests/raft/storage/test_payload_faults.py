@@ -121,7 +121,8 @@ def test_the_sync_of_the_directory_is_needed(work: Work, number: int) -> None:
 def test_an_error_at_any_operation_stops_the_work_and_a_restart_recovers(work: Work) -> None:
     """The restarted process sees unsynced names. It must not rely on them, because the power may still fail."""
     for failed, fault in interrupted(work, errno.EIO):
-        assert fault.after == []
+        # Only a received snapshot whose sync has failed is still deleted.
+        assert all(each.startswith("remove ") and each.endswith(".part") for each in fault.after)
         failed.files.restart()
         node = Node(failed.files)
         check_listed(node, failed.acknowledged, failed.damaged)
