@@ -75,7 +75,7 @@ class RaftNode(Driver[StateMachineT]):
         attach: creates the service's local parts. The constructor calls it last, with the node.
         on_fatal: called once with an error that must end the process, such as a storage error or a bug.
         admitted: False if the disk is empty. The node then takes no part in Raft until `admit` is called.
-        standing: what the data directory stores about itself. Without it, the group detects no wiped disk.
+        standing: the ids of the data directory and the group. Without it, the group detects no wiped disk.
     """
 
     #: True once the state machine contains everything that the group had committed when this node started.

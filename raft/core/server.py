@@ -94,7 +94,7 @@ class Server(ABC):
         hard_state, snapshot, entries: the state recovered from disk, which must be durable.
         random: the only source of randomness.
         now_ms: the current local time.
-        standing: what the data directory stores about itself.
+        standing: the ids of the data directory and the group.
     """
 
     def __init__(

@@ -112,7 +112,7 @@ def save_joining(directory: Path, joining: str, *, files: Files = REAL_FILES) ->
 def load_standing(
     directory: Path, recovered: Recovered, *, files: Files = REAL_FILES, random: Random = SYSTEM_RANDOM
 ) -> Standing:
-    """Returns what the directory stores about itself. See `take_incarnation` for arguments and errors."""
+    """Reads the files INCARNATION, LIFE and JOINING. See `take_incarnation` for arguments and errors."""
     incarnation = take_incarnation(directory, fresh=recovered.fresh, files=files, random=random)
     life = _life_of(recovered, load_life(directory, fresh=recovered.fresh, files=files))
     return Standing(incarnation, life, read_line(files, directory / JOINING_NAME, _JOINING))

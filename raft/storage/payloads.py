@@ -42,7 +42,7 @@ class Payloads:
         #: Files whose index is damaged. They are kept for inspection while any payload is damaged.
         self._unreadable: list[Path] = []
         self._settled_number = 0
-        #: The pages whose payloads are marked as held, or None if the marks are outdated.
+        #: The pages that `_mark_held` last marked. None makes it mark the payloads again.
         self._held_pages: set[bytes] | None = None
         #: The files in which a compaction has met an unreadable payload since the last `settle`.
         self._stuck: set[PayloadFile] = set()
