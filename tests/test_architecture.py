@@ -391,6 +391,13 @@ def test_server_modules_are_imported_by_their_full_name():
     assert [name for name in wrong if not name.startswith(MAY_USE_SHORT_IMPORTS)] == []
 
 
+def test_no_test_module_is_imported():
+    """An import would also load that module's packages, which may be missing in an earlier tier."""
+    importing = re.compile(r"^\s*(from|import) tests\b.*\btest_", re.MULTILINE)
+
+    assert [path for path in ROOT.glob("tests/**/*.py") if importing.search(path.read_text("utf-8"))] == []
+
+
 def test_services_propose_commands_through_one_function():
     """That function rejects commands that some member does not support. Only the command that raises the log
     version bypasses it (services/base/node/versions.py)."""

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import shutil
-from pathlib import Path
 
 import pytest
 from taskiq import TaskiqResult
@@ -12,7 +11,7 @@ import mufakat
 from mufakat.taskiq import MufakatResultBackend
 from tests.access.tools import LIMITED, OWN, SECOND
 from tests.helpers import eventually
-from tests.library.frameworks import test_celery_program
+from tests.library.frameworks import celery_runs
 from tests.redis_clients.work import redis_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -26,9 +25,9 @@ def test_celery_program_needs_no_name_outside_its_prefix(cluster, tmp_path):
         "backend_options": {"global_keyprefix": SECOND},
     }
     (tmp_path / "settings.json").write_text(json.dumps(settings))
-    shutil.copy(Path(test_celery_program.__file__).with_name("celery_program.py"), tmp_path / "program.py")
+    shutil.copy(celery_runs.PROGRAM, tmp_path / "program.py")
 
-    assert test_celery_program.run_everything(tmp_path) == test_celery_program.EXPECTED
+    assert celery_runs.run_everything(tmp_path) == celery_runs.EXPECTED
 
 
 async def test_taskiq_stores_results_under_its_prefix(site):

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import LAPTOP, check_on_all_screens, edit_bodies
-from tests.services.operations.test_overload import overloaded
+from tests.services.operations.overload_reports import overloaded
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -10,7 +10,7 @@ from mufakat_server.services.tools.launcher.commands.members import scale
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import check_on_all_screens, edit_bodies, edit_greetings
 from tests.cluster.tools import ask
-from tests.services.operations.test_overload import overloaded
+from tests.services.operations.overload_reports import overloaded
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 

@@ -4,7 +4,6 @@ import json
 import sys
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -17,7 +16,7 @@ from mufakat_server.services.tools.launcher.errors import Conflict, UsageError
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from mufakat_server.services.tools.launcher.settings import OWN_VARIABLES, SHARED
-from tests.cluster.tools import mufakat
+from tests.cluster.tools import environ_of, mufakat
 
 TOKENS = "admin:an-admin-token"
 SECRET = "only for these tests"
@@ -31,13 +30,6 @@ Shell = Callable[..., LauncherContext]
 def shell(surroundings: LauncherContext) -> Shell:
     """A function that returns the surroundings of one home directory with extra environment variables."""
     return lambda **variables: replace(surroundings, environ={**surroundings.environ, **variables})
-
-
-def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
-    """Returns the environment of a node's running process."""
-    pid = shell.require_backend().processes()[node_id].pid
-    pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
-    return dict(pair.split("=", 1) for pair in pairs if "=" in pair)
 
 
 def test_nodes_get_the_settings_of_the_first_up_from_any_shell(shell, request_combined):

@@ -26,7 +26,7 @@ from tests.cluster.tools import (
 )
 from tests.services.disks import damage_log
 from tests.services.payload_disks import damage_payload, payload, sent, stored_in
-from tests.services.tools.test_payloads import restore
+from tests.services.tools.commands import restore
 
 pytestmark = pytest.mark.cluster
 

@@ -21,8 +21,18 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import Launcher
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from tests.cluster.load import Clients
-from tests.cluster.test_cluster_settings import environ_of
-from tests.cluster.tools import NODES, ask, call, mark, mufakat, running, running_cluster, states, wait_until
+from tests.cluster.tools import (
+    NODES,
+    ask,
+    call,
+    environ_of,
+    mark,
+    mufakat,
+    running,
+    running_cluster,
+    states,
+    wait_until,
+)
 
 pytestmark = pytest.mark.cluster
 

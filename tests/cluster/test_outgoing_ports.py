@@ -19,9 +19,8 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import UpOption
 from mufakat_server.services.tools.launcher.errors import Conflict
 from mufakat_server.services.tools.launcher.processes import is_port_free
 from mufakat_server.services.tools.launcher.topology import COMBINED, SEPARATED, choose_peer_port_offset
-from tests.cluster.test_redis_ports import served
-from tests.cluster.tools import cluster_in, free_node_port, wait_until
-from tests.services.protocols.http.test_listeners import Greeters
+from tests.cluster.tools import cluster_in, free_node_port, served, wait_until
+from tests.services.protocols.http.greeters import Greeters
 from tests.tiers import needs_proc
 
 pytestmark = [

@@ -13,17 +13,8 @@ from mufakat_server.services.tools.launcher.backends.local import LocalBackend
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.settings import PARTITIONS_VARIABLE
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES, Node
+from tests.cluster.partition_cases import COMPOSE_CASES
 from tests.cluster.tools import ROOT
-
-#: The environment of Compose, and whether its nodes allow partitions.
-COMPOSE_CASES = [
-    ({}, True),
-    ({"MUFAKAT_PUBLISH": "127.0.0.2"}, True),
-    ({"MUFAKAT_PUBLISH": "0.0.0.0"}, False),
-    ({"MUFAKAT_PUBLISH": "192.0.2.5"}, False),
-    ({PARTITIONS_VARIABLE: "false"}, False),
-    ({PARTITIONS_VARIABLE: "true", "MUFAKAT_PUBLISH": "0.0.0.0"}, True),
-]
 
 
 def interpolated(text: object, environ: dict[str, str]) -> str:

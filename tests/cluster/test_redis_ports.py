@@ -12,14 +12,14 @@ from mufakat_cli.commands import DATA
 from mufakat_server.services.tools.launcher.commands.configuring import set_settings
 from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import status_text
-from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, down, up
+from mufakat_server.services.tools.launcher.commands.up_and_down import down, up
 from mufakat_server.services.tools.launcher.errors import UsageError
 from mufakat_server.services.tools.launcher.home import Cluster, Record, new_cluster
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from mufakat_server.services.tools.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
 from mufakat_server.services.tools.launcher.settings import changed
 from mufakat_server.services.tools.launcher.topology import Node
-from tests.cluster.tools import call, cluster_in, free_port_offset, mufakat
+from tests.cluster.tools import call, cluster_in, free_port_offset, mufakat, served
 
 pytestmark = pytest.mark.long
 
@@ -30,11 +30,6 @@ def cluster(topology: str = "separated", offset: int = 0, **settings: str) -> Cl
 
 def ports(cluster: Cluster) -> dict[str, int]:
     return {node.id: port for node in cluster.nodes().nodes if (port := redis_port(cluster, node))}
-
-
-def served(surroundings: LauncherContext) -> list[str | None]:
-    """Returns the Redis address that each node reports."""
-    return [seat.report.redis for seat in cluster_view_of(surroundings.require_backend()).nodes if seat.report]
 
 
 @pytest.mark.parametrize(

@@ -313,3 +313,15 @@ def running(home: Home) -> list[str]:
 def mufakat(home: Home, *arguments: str) -> Result:
     """Runs a `mufakat` command in this process for the given home directory."""
     return CliRunner().invoke(main, arguments, env={"MUFAKAT_HOME": str(home.root)})
+
+
+def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
+    """Returns the environment of a node's running process."""
+    pid = shell.require_backend().processes()[node_id].pid
+    pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
+    return dict(pair.split("=", 1) for pair in pairs if "=" in pair)
+
+
+def served(surroundings: LauncherContext) -> list[str | None]:
+    """Returns the Redis address that each node reports."""
+    return [seat.report.redis for seat in cluster_view_of(surroundings.require_backend()).nodes if seat.report]

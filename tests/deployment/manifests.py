@@ -16,6 +16,8 @@ from typing import Any
 import pytest
 import yaml
 
+from mufakat_server.common.settings.config import Settings
+from mufakat_server.common.settings.loading import load_settings
 from tests.cluster.tools import ROOT
 from tests.helpers import code_blocks
 
@@ -34,6 +36,9 @@ OWN_ASLEEP = OWN + _asleep
 OWN_WATCHING = _watching
 
 Manifest = dict[str, Any]
+SECRETS = {"mufakat-secrets": {"MUFAKAT_CLUSTER_SECRET": "a secret of many letters"}}
+#: The oldest Kubernetes that supports all used features (1.25 ignores `nodeTaintsPolicy`), and a recent version.
+VERSIONS = ("1.26", "1.34")
 
 
 @cache
@@ -130,3 +135,12 @@ def environment(
             text = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
         named[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda use: named.get(use[1], use[0]), text)
     return {**found, **named}
+
+
+def settings_of(manifests: tuple[Manifest, ...], name: str, number: int, **configured: str) -> Settings:
+    """Returns the settings that a pod of the StatefulSet loads at startup. `configured` is in `mufakat-settings`."""
+    template = of_kind(manifests, "StatefulSet")[name]["spec"]["template"]
+    environ = configured | environment(manifests, template, f"{name}-{number}", namespace="apps", kept=SECRETS)
+    command = template["spec"]["containers"][0]["command"]
+    printed = subprocess.check_output([*command[: command.index("mufakat")], "env"], env=environ, text=True)
+    return load_settings(dict(line.split("=", 1) for line in printed.splitlines()))

@@ -10,8 +10,7 @@ import yaml
 
 from mufakat_server.common.settings.config import SETTINGS
 from tests.cluster.tools import ROOT
-from tests.deployment.manifests import KUBERNETES, of_kind, rendered
-from tests.deployment.test_manifests import VERSIONS, settings_of
+from tests.deployment.manifests import KUBERNETES, VERSIONS, of_kind, rendered, settings_of
 
 HELM = shutil.which("helm") or shutil.which("helm", path=ROOT / "build" / "helm" / "bin")
 

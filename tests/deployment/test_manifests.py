@@ -1,7 +1,6 @@
 """Tests that the manifests in docker/kubernetes are valid and give the nodes the correct settings."""
 
 import re
-import subprocess
 
 import kubernetes_validate
 import pytest
@@ -11,8 +10,6 @@ from docker.monitoring import kubernetes
 from docker.monitoring.grafana import files
 from docker.monitoring.server import FOLDER
 from mufakat_cli.version import RELEASE
-from mufakat_server.common.settings.config import Settings
-from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.services.base.api.advertising import redis_address_for
 from tests.cluster.tools import ROOT
 from tests.deployment.manifests import (
@@ -20,29 +17,17 @@ from tests.deployment.manifests import (
     OWN,
     OWN_ASLEEP,
     OWN_WATCHING,
-    Manifest,
-    environment,
+    VERSIONS,
     of_kind,
     rendered,
+    settings_of,
 )
 
 pytestmark = pytest.mark.long
 
-SECRETS = {"mufakat-secrets": {"MUFAKAT_CLUSTER_SECRET": "a secret of many letters"}}
-#: The oldest Kubernetes that supports all used features (1.25 ignores `nodeTaintsPolicy`), and a recent version.
-VERSIONS = ("1.26", "1.34")
 OVERLAYS = {"combined": {"mufakat"}, "separated": {"mufakat-lock", "mufakat-queue", "mufakat-cache"}}
 
 overlays = pytest.mark.parametrize("overlay", OVERLAYS)
-
-
-def settings_of(manifests: tuple[Manifest, ...], name: str, number: int, **configured: str) -> Settings:
-    """Returns the settings that a pod of the StatefulSet loads at startup. `configured` is in `mufakat-settings`."""
-    template = of_kind(manifests, "StatefulSet")[name]["spec"]["template"]
-    environ = configured | environment(manifests, template, f"{name}-{number}", namespace="apps", kept=SECRETS)
-    command = template["spec"]["containers"][0]["command"]
-    printed = subprocess.check_output([*command[: command.index("mufakat")], "env"], env=environ, text=True)
-    return load_settings(dict(line.split("=", 1) for line in printed.splitlines()))
 
 
 @overlays

@@ -13,7 +13,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import Launcher
 from mufakat_server.services.tools.launcher.home import Home
 from tests.cluster.tools import GROUPS, free_port_offset, wait_until
 from tests.docker.conftest import ENVIRON, PROJECT
-from tests.docker.test_containers import container_of
+from tests.docker.containers import container_of
 from tests.helpers import code_blocks
 
 pytestmark = pytest.mark.docker

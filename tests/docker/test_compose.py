@@ -14,9 +14,8 @@ from mufakat_server.services.tools.launcher.backends.docker_engine import COMPOS
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.topology import REDIS_PORT, TOPOLOGIES
-from tests.cluster.test_partitions_default import COMPOSE_CASES
-from tests.cluster.test_redis_ports import served
-from tests.cluster.tools import call, free_port_offset, is_ready, wait_until
+from tests.cluster.partition_cases import COMPOSE_CASES
+from tests.cluster.tools import call, free_port_offset, is_ready, served, wait_until
 from tests.docker.conftest import ENVIRON
 
 pytestmark = pytest.mark.docker

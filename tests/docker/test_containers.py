@@ -23,10 +23,11 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import UpOption
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from tests.cluster.load import Clients
+from tests.cluster.recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
 from tests.cluster.session_replay import play
-from tests.cluster.test_recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
 from tests.cluster.tools import NODES, ask, call, states, wait_until
 from tests.docker.conftest import ENVIRON, PROJECT
+from tests.docker.containers import container_of
 
 pytestmark = pytest.mark.docker
 
@@ -42,12 +43,6 @@ connection.request("POST", "/lock/acquire", '{"key": "cut off", "client_id": "an
 response = connection.getresponse()
 print(response.status, response.read().decode())
 """
-
-
-def container_of(node_id: str) -> str:
-    """Returns the id of the node's container."""
-    labels = (f"com.docker.compose.project={PROJECT}", f"com.docker.compose.service={node_id}")
-    return call_docker("ps", "--all", "--quiet", *(f"--filter=label={each}" for each in labels)).strip()
 
 
 def last_election(port: int, group: str) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import pytest
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.tools.launcher.backends.docker_engine import call_docker
 from release.commands import run
-from tests.packaging.test_versions import ROOT, make_clone
+from tests.packaging.clones import ROOT, make_clone
 
 pytestmark = pytest.mark.docker
 

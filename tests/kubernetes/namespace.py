@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.cluster.tools import COMMAND
 from tests.deployment.manifests import KUBERNETES
 
 #: Only a failing test waits this long.
@@ -156,3 +157,11 @@ class Namespace:
         failed, slowest = [each for each in calls if each["error"]], max(each["seconds"] for each in calls)
         print(f"\n  {what}: {seconds:.0f} s, {len(calls)} calls, {len(failed)} failed, slowest {slowest:.1f} s")
         assert failed == []
+
+
+def create_certificates(namespace, folder):
+    pods = [f"mufakat-{number}" for number in range(3)]
+    names = [f"{pod}={pod}.mufakat-peers.{namespace.name}.svc,mufakat,mufakat.{namespace.name}.svc" for pod in pods]
+    subprocess.run([*COMMAND, "certs", "--folder", folder, *names], check=True, capture_output=True)
+    (folder / "ca.key").unlink()
+    namespace.kubectl("create", "secret", "generic", "mufakat-certs", f"--from-file={folder}")

@@ -1,12 +1,10 @@
 """Backups of the Helm chart's CronJob, and restores into new namespaces."""
 
 import json
-import subprocess
 
 import pytest
 
-from tests.cluster.tools import COMMAND
-from tests.kubernetes.namespace import wait_for
+from tests.kubernetes.namespace import create_certificates, wait_for
 
 pytestmark = pytest.mark.kubernetes
 
@@ -79,14 +77,6 @@ def test_scheduled_backup_is_restored_into_a_new_namespace_with_one_command(apps
     other.upgrade("queue.replicas=4", release="shop")
     assert [len(other.voters("shop-mufakat-lock-0")[group]) for group in ("lock", "queue")] == [3, 4]
     assert apps.get("jobs,secrets", "--selector", "app.kubernetes.io/instance=shop")["items"] == []
-
-
-def create_certificates(namespace, folder):
-    pods = [f"mufakat-{number}" for number in range(3)]
-    names = [f"{pod}={pod}.mufakat-peers.{namespace.name}.svc,mufakat,mufakat.{namespace.name}.svc" for pod in pods]
-    subprocess.run([*COMMAND, "certs", "--folder", folder, *names], check=True, capture_output=True)
-    (folder / "ca.key").unlink()
-    namespace.kubectl("create", "secret", "generic", "mufakat-certs", f"--from-file={folder}")
 
 
 def test_backup_and_restore_through_pipes_and_from_a_claim_with_tls(apps, other, tmp_path):

@@ -9,8 +9,7 @@ import pytest
 import yaml
 
 from tests.deployment.manifests import KUBERNETES
-from tests.kubernetes.namespace import wait_for
-from tests.kubernetes.test_backups import create_certificates
+from tests.kubernetes.namespace import create_certificates, wait_for
 from tests.released.checkout import check_out
 
 pytestmark = pytest.mark.kubernetes

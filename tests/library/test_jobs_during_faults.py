@@ -4,37 +4,15 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import wraps
-from inspect import Signature, signature
 from random import Random
-from zoneinfo import ZoneInfo
 
 import pytest
 
 import mufakat
-from mufakat.testing import simulated_cluster
+from tests.library.queue_tools import SATURDAY, simulated
 from tests.library.scripted import concurrently
 
 pytestmark = pytest.mark.long
-
-#: The Saturday before daylight saving time starts in Berlin.
-SATURDAY = datetime(2026, 3, 28, 12, tzinfo=ZoneInfo("Europe/Berlin"))
-
-
-def simulated(story):
-    """Runs an async test in a simulated cluster. Its first two arguments are the cluster and a client."""
-
-    async def with_a_client(cluster, parameters) -> None:
-        async with mufakat.connect(cluster.addresses) as mk:
-            await story(cluster, mk, **parameters)
-
-    @wraps(story)
-    def test(**parameters) -> None:
-        with simulated_cluster(now=SATURDAY) as cluster:
-            cluster.run(with_a_client(cluster, parameters), within=timedelta(days=10).total_seconds())
-
-    test.__signature__ = Signature([*signature(story).parameters.values()][2:])
-    return test
 
 
 # Messages

@@ -7,9 +7,8 @@ import pytest
 
 import mufakat
 from tests.helpers import eventually
+from tests.library.queue_tools import has_stats, working
 from tests.library.scripted import concurrently, given, scripted
-from tests.library.test_queues import has_stats
-from tests.library.workers.test_functions import working
 
 ONCE = mufakat.Backoff(max_attempts=1)
 

@@ -10,7 +10,7 @@ from mufakat_cli.queue import admin
 from mufakat_server.services.queue.moves import runner
 from mufakat_server.services.queue.replicated import sweeps
 from mufakat_server.services.queue.sweeps.commands import StartSweep
-from tests.library.test_jobs_during_faults import simulated
+from tests.library.queue_tools import simulated
 
 
 @pytest.fixture

@@ -10,19 +10,9 @@ import mufakat
 import mufakat.celery
 import mufakat.sync
 from mufakat.taskiq import MufakatBroker
-from tests.helpers import eventually
 from tests.library.brokers import url_of
+from tests.library.queue_tools import due_in_s
 from tests.library.scripted import concurrently, first_of, scripted
-
-
-async def due_in_s(queue: mufakat.Queue, state: str) -> float:
-    """Waits for a message in this state, and returns the rest of its delay or visibility timeout."""
-
-    async def peek() -> list[dict[str, float]]:
-        page = await queue.client.ask("queue.peek", {"queue": queue.name, "state": state}, changes=False)
-        return page["messages"]
-
-    return (await eventually(peek))[0]["due_in_s"]
 
 
 @pytest.fixture

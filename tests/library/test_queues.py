@@ -8,6 +8,7 @@ import pytest
 
 import mufakat
 from tests.helpers import eventually
+from tests.library.queue_tools import has_stats
 from tests.library.scripted import scripted
 
 
@@ -15,11 +16,6 @@ from tests.library.scripted import scripted
 class Mail:
     to: str
     copies: int = 1
-
-
-async def has_stats(queue: mufakat.Queue, **expected: int) -> bool:
-    stats = await queue.stats()
-    return {name: stats[name] for name in expected} == expected
 
 
 async def test_send_many_splits_messages_into_batches_that_a_node_accepts(mk, key):

@@ -22,6 +22,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import aiohttp
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from docker.monitoring.server import FOLDER, USUAL_INTERVAL
@@ -34,6 +35,9 @@ INTERVAL_SECONDS = int(USUAL_INTERVAL.removesuffix("s"))
 #: The default of Prometheus.
 SCRAPE_TIMEOUT = aiohttp.ClientTimeout(total=10)
 FIRING = 'ALERTS{alertstate="firing"}'
+needs_prometheus = pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed")
+#: An idle host needs only a few seconds.
+PATIENCE_SECONDS = 60.0
 
 
 def promtool(*arguments: str | Path) -> None:

@@ -12,8 +12,8 @@ from mufakat_server.services import app
 from mufakat_server.services.protocols.http import listeners
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
 from tests.monitoring.recording import alert, recorded, recording_of
-from tests.services.queue.test_payloads_on_disk import backlog_of
-from tests.simulation.test_overload import pause_often
+from tests.services.queue.backlog import backlog_of
+from tests.simulation.busy_host import pause_often
 from tests.tls import Authority, environ_of
 
 pytestmark = pytest.mark.nightly

@@ -13,7 +13,7 @@ from docker.monitoring.boards import BOARDS
 from docker.monitoring.grafana import expression
 from docker.monitoring.server import prometheus, write_settings, write_targets
 from tests.cluster.tools import NODES, ask, free_port, kill_process_of, running_cluster, wait_raised, wait_until
-from tests.monitoring.test_prometheus import PATIENCE_SECONDS, needs_prometheus
+from tests.monitoring.recording import PATIENCE_SECONDS, needs_prometheus
 from tests.redis_clients.work import redis_ports
 from tests.sqs_clients.work import client_of
 

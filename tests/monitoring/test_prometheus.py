@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,16 +15,14 @@ from docker.monitoring.boards import BOARDS
 from docker.monitoring.grafana import FOLDER as DASHBOARDS
 from docker.monitoring.server import FOLDER, Prometheus, prometheus, write_settings, write_targets
 from tests.cluster.tools import free_port, wait_until
+from tests.monitoring.recording import PATIENCE_SECONDS, needs_prometheus
 from tests.monitoring.traffic import background_traffic
 
-needs_prometheus = pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed")
 pytestmark = [pytest.mark.nightly, pytest.mark.cluster, needs_prometheus]
 
 INTERVAL = "1s"
 #: The variables that Grafana substitutes in a query.
 VARIABLES = {"__rate_interval": "4s", "cluster": "test", "instance": ".*"}
-#: An idle host needs only a few seconds.
-PATIENCE_SECONDS = 60.0
 
 
 @pytest.fixture(scope="module")

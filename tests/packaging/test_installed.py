@@ -30,7 +30,7 @@ from release.commands import ReleaseError, run
 from release.licences import installed as dependencies_in
 from release.packages import LIBRARY, SERVER, SERVER_PACKAGES, build
 from release.steps import make_packages
-from tests.packaging.test_versions import ROOT, make_clone, version_of
+from tests.packaging.clones import ROOT, make_clone, version_of
 from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
 from tests.sqs_clients.work import client_of
 

@@ -17,7 +17,7 @@ from release.report import write_checksums
 from release.repository import plan_release
 from release.suites import GATE, NOT_SHIPPED, Suite, suites_of
 from tests import nightly
-from tests.packaging.test_versions import ROOT, commit, make_clone, version_of
+from tests.packaging.clones import ROOT, commit, make_clone, version_of
 
 pytestmark = pytest.mark.long
 

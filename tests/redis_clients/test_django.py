@@ -10,7 +10,7 @@ from django.core.cache.backends.redis import RedisCache as BuiltIn
 from django_redis.cache import RedisCache as DjangoRedis
 from redis.exceptions import LockNotOwnedError
 
-from tests.services.protocols.redis.test_differential import redis_server
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.services.protocols.redis.tools import redis_cluster
 from tests.tiers import needs_redis
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from mufakat_server.raft.core.types import Configuration, SnapshotMeta
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from mufakat_server.services.operations.catalogue import SERVICES
-from tests.services.base.test_replicated_snapshots import SAMPLE_COMMANDS, live
+from tests.services.sample_states import SAMPLE_COMMANDS, live
 
 #: Creation time of the sample backups, in milliseconds since the epoch.
 TAKEN_MS = 1_700_000_000_000

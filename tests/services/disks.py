@@ -11,7 +11,7 @@ from mufakat_server.raft.storage.incarnation import save_life, take_incarnation
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.operations.catalogue import SERVICES
-from tests.services.base.test_replicated_snapshots import SAMPLE_COMMANDS
+from tests.services.sample_states import SAMPLE_COMMANDS
 
 TERM = 7
 LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"

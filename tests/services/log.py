@@ -67,3 +67,10 @@ class Log(MachineLog):
         twin.machine.restore(list(self.machine.snapshot()))
         twin.index, twin.time_ms = self.index, self.time_ms
         return twin
+
+
+def replayed(group, entries):
+    log = Log(group)
+    for entry in entries:
+        log.apply(entry, 1)
+    return log

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Protocol
 
+from mufakat_server.services.simulation.world import World
+
 KINDS = ("pauses of the leader", "pauses of all nodes", "slow nodes")
 #: Shares of the seeds that have only a busy host, and that have a busy host and other faults.
 ALONE_SHARE, MIXED_SHARE = 0.12, 0.12
@@ -82,3 +84,11 @@ class BusyHost:
         if not self.stopped:
             self._host.slow_down(round(self._delay_us()))
             self._scheduler.after(self._timeout_us // 2, self._slow_down)
+
+
+def pause_often(world: World, name: str, *, times: int, seconds: float, between: float) -> None:
+    for _ in range(times):
+        world.nodes[name].freeze()
+        world.sleep(seconds)
+        world.nodes[name].thaw()
+        world.sleep(between)

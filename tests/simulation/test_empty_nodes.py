@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.raft.core import founding
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.simulation.test_world import acquire, ask
+from tests.simulation.http_requests import acquire, ask
 
 pytestmark = pytest.mark.long
 

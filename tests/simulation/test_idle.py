@@ -7,7 +7,7 @@ import pytest
 from aiohttp import ClientRequest
 
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.simulation.test_sentinel import SETTINGS
+from tests.simulation.redis_world import SETTINGS
 
 pytestmark = pytest.mark.long
 

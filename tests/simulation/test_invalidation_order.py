@@ -7,12 +7,11 @@ import pytest
 from aiohttp import ClientSession
 
 from mufakat_server.services.cache.replicated.tables.key_tags import key_tag
-from tests.simulation.test_one_writer import KEYS, post, roles, world
-from tests.simulation.test_redis_nodes import connect
+from tests.simulation.redis_world import connect
+from tests.simulation.script_world import KEYS, post, roles
+from tests.simulation.script_world import world as world
 
 pytestmark = pytest.mark.long
-
-__all__ = ["world"]
 
 EACH = """
 local replies, words = {}, cjson.decode(ARGV[1])

@@ -9,10 +9,9 @@ from mufakat_server.services.protocols.redis.writes import lock_grants
 from mufakat_server.services.protocols.redis.writes.late_replies import correct
 from mufakat_server.services.protocols.redis.writes.lock_grants import EXAMINED_MAX
 from mufakat_server.services.protocols.redis.writes.messages import Expiring
-from tests.simulation.test_one_writer import roles, store_of, until
-from tests.simulation.test_redis_nodes import connect, world
-
-__all__ = ["world"]
+from tests.simulation.redis_world import connect
+from tests.simulation.redis_world import world as world
+from tests.simulation.script_world import roles, store_of, until
 
 EXPIRED = "ERR the command was executed, but its key expired before this reply"
 POP, TAKE, EXTEND = ("LPOP", "jobs"), ("SET", "k", "A", "NX", "PX", 500), ("PEXPIRE", "held", 500)

@@ -2,7 +2,7 @@
 
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import aiohttp
@@ -21,9 +21,7 @@ from mufakat_server.services.protocols.redis.resp.errors import CODES
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.simulation.world import World, mufakat_world
-
-#: Sample values by metric name and label values.
-Told = Mapping[tuple[str, ...], float]
+from tests.simulation.scraping import scrape, told
 
 
 async def use(world: World) -> None:
@@ -45,16 +43,6 @@ async def use(world: World) -> None:
 async def acquire(world: World, node: str) -> None:
     async with aiohttp.ClientSession(world.url(node)) as session:
         await session.post("/lock/acquire", json={"key": "A", "client_id": "a"})
-
-
-async def scrape(world: World, node: str, query: str = "") -> str:
-    async with aiohttp.ClientSession() as session, session.get(f"{world.url(node)}/metrics{query}") as response:
-        return await response.text()
-
-
-def told(text: str) -> Told:
-    families = text_string_to_metric_families(text)
-    return {(each.name, *each.labels.values()): each.value for family in families for each in family.samples}
 
 
 def series(metrics: Metrics) -> int:

@@ -11,7 +11,7 @@ from mufakat_server.services.simulation.network import Network
 from mufakat_server.services.simulation.sockets import PROBING
 from mufakat_server.services.simulation.threads import SimulatedThreads
 from mufakat_server.services.simulation.transports import Sockets
-from tests.simulation.test_sockets import Recorder
+from tests.simulation.socket_recorder import Recorder
 from tests.tiers import needs_user_timeout
 
 PORT = 7000

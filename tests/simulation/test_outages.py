@@ -7,8 +7,8 @@ import pytest
 
 from mufakat_server.raft.queries import Queries
 from mufakat_server.services.cache.local import outages
-from tests.simulation.test_redis_nodes import connect
-from tests.simulation.test_redis_nodes import world as world
+from tests.simulation.redis_world import connect
+from tests.simulation.redis_world import world as world
 
 pytestmark = pytest.mark.long
 

@@ -6,16 +6,9 @@ import aiohttp
 import pytest
 
 from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.simulation.busy_host import pause_often
 
 pytestmark = pytest.mark.long
-
-
-def pause_often(world: World, name: str, *, times: int, seconds: float, between: float) -> None:
-    for _ in range(times):
-        world.nodes[name].freeze()
-        world.sleep(seconds)
-        world.nodes[name].thaw()
-        world.sleep(between)
 
 
 def status_of(world: World, name: str) -> dict[str, Any]:

@@ -5,23 +5,12 @@ import asyncio
 import pytest
 
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.services.protocols.redis.tools import RedisClient, said
+from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
+from tests.simulation.redis_world import connect, wait_applied
+from tests.simulation.redis_world import world as world
 
 pytestmark = pytest.mark.long
-
-
-@pytest.fixture
-def world():
-    with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
-        world.until_all_serve()
-        world.sleep(3)
-        yield world
-        assert world.failures == []
-
-
-async def connect(node):
-    return RedisClient(*await asyncio.open_connection(node.host.address, REDIS_PORT))
 
 
 @pytest.mark.parametrize("listing", [("KEYS", "*"), ("SCAN", 0), ("RANDOMKEY",)], ids=lambda words: words[0])
@@ -91,13 +80,6 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
     world.until(lambda: not node.is_running, 10, "the node has stopped")
 
     assert left == [[]] and client is not None
-
-
-async def wait_applied(leader, key):
-    """Returns after the leader has written the key, but before its reply can reach a follower."""
-    store = leader.context.nodes["cache"].machine.inner.store
-    while store.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
-        await asyncio.sleep(0.00002)
 
 
 REDLOCK = "if redis.call('get', KEYS[1]) then return 0 end redis.call('set', KEYS[1], 'A', 'PX', 1000) return 1"

@@ -9,9 +9,8 @@ import pytest
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
-from tests.simulation.test_metrics import scrape, told
-from tests.simulation.test_redis_nodes import connect
-from tests.simulation.test_sentinel import SETTINGS
+from tests.simulation.redis_world import SETTINGS, connect
+from tests.simulation.scraping import scrape, told
 
 pytestmark = pytest.mark.long
 

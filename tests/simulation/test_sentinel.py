@@ -11,17 +11,11 @@ from mufakat_server.raft.queries import BEACONS_SINCE
 from mufakat_server.services.protocols.redis.failover.sentinel import AGREED_NAME, NO_REPLICAS_NAME
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import Refused, said
+from tests.simulation.http_requests import ask as post
 from tests.simulation.plan import REDIS_PORT
-from tests.simulation.test_redis_nodes import connect
-from tests.simulation.test_world import ask as post
+from tests.simulation.redis_world import NODES, SETTINGS, connect
 
 pytestmark = pytest.mark.long
-
-NODES = ("n1", "n2", "n3")
-SETTINGS = {
-    "MUFAKAT_REDIS_PORT": str(REDIS_PORT),
-    "MUFAKAT_REDIS_SITE": ",".join(f"{node}={node}:{REDIS_PORT}" for node in NODES),
-}
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
-from tests.simulation.test_redis_nodes import connect
+from tests.simulation.redis_world import connect
 
 pytestmark = pytest.mark.long
 

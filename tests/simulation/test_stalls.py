@@ -15,12 +15,11 @@ from mufakat_server.services.protocols.redis.table import COMMANDS, NO_KEYS, Com
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
-from tests.simulation.test_one_writer import roles, start_script, store_of, world
-from tests.simulation.test_redis_nodes import connect
+from tests.simulation.redis_world import connect
+from tests.simulation.script_world import roles, start_script, store_of
+from tests.simulation.script_world import world as world
 
 pytestmark = pytest.mark.long
-
-__all__ = ["world"]
 
 SETTINGS = {"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}
 STALLED = "ERR the command had no effect: it stalled a cache node 2 times"

@@ -6,8 +6,8 @@ import aiohttp
 import pytest
 
 from tests.services.protocols.redis.tools import said
-from tests.simulation.test_redis_nodes import connect, wait_applied
-from tests.simulation.test_redis_nodes import world as world
+from tests.simulation.redis_world import connect, wait_applied
+from tests.simulation.redis_world import world as world
 
 pytestmark = pytest.mark.long
 

@@ -1,7 +1,6 @@
 """Tests of the simulated world (services/simulation/world.py) as the tests of an application would use it."""
 
 import asyncio
-from typing import Any
 
 import aiohttp
 import pytest
@@ -11,24 +10,7 @@ from structlog.testing import capture_logs
 from mufakat_server.common.settings.config import SettingsError
 from mufakat_server.services.simulation.world import World, WorldFailed, mufakat_world
 from mufakat_server.services.world import world as earlier
-
-
-async def ask(url: str, body: dict[str, Any]) -> dict[str, Any]:
-    """Repeats a POST until it returns status 200, as an application would."""
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as session:
-        while True:
-            try:
-                async with session.post(url, json=body) as response:
-                    if response.status == 200:
-                        told: dict[str, Any] = await response.json()
-                        return told
-            except (aiohttp.ClientError, TimeoutError):
-                pass
-            await asyncio.sleep(0.1)
-
-
-def acquire(world: World, node: str, key: str = "A", **more: Any) -> dict[str, Any]:
-    return world.run(ask(f"{world.url(node)}/lock/acquire", {"key": key, "client_id": "me", **more}), within_s=60)
+from tests.simulation.http_requests import acquire, ask
 
 
 def status(world: World, path: str) -> int:

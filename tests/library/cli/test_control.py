@@ -19,7 +19,7 @@ from mufakat_cli.output import console
 from mufakat_cli.watch import Sample, WatchView
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.services.operations import partitions
-from tests.library.cli.test_doctor import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
+from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
 
 NEW = status(partitions_allowed=True)
 CUT = {**LEADERLESS, "partitions_allowed": True, "partition": {"active": True, "seconds_left": 42.5}}

@@ -13,31 +13,12 @@ from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import NoResponse, Site
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
+from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
 from tests.library.scripted import scripted
-from tests.raft.storage.builders import segments
-from tests.raft.storage.test_dump import filled
-from tests.services.base.test_versions import write_raised
-from tests.services.operations.test_overload import overloaded
+from tests.raft.storage.builders import filled, segments
+from tests.services.base.version_tools import write_raised
+from tests.services.operations.overload_reports import overloaded
 from tests.services.releases import NEXT
-
-NODES = ("a", "b", "c")
-LOCAL = ("http://127.0.0.1:8000",)
-
-Answers = dict[str, dict[str, Any] | NoResponse]
-
-
-def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
-    """Returns the status of a healthy node."""
-    members = {"voters": voters, "learners": (), "connected": voters}
-    group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
-    fields = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
-    disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}
-    fields |= {"id": "a", "authentication": False}
-    return {**fields, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
-
-
-def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
-    return {"now": now, "groups": {"lock": {"elections": [{"term": each, "began_at": now} for each in range(count)]}}}
 
 
 def findings(
@@ -118,11 +99,8 @@ def test_overloaded_nodes_share_one_finding_which_explains_the_elections():
     assert elected.advice.startswith("The pauses of a, b are a likely cause.")
 
 
-AWAY = NoResponse("does not respond")
-LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
 WIPED = copy.deepcopy(LEADERLESS)
 WIPED["groups"]["lock"]["last_index"] = 0
-DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"}}
 
 
 @pytest.mark.parametrize(

@@ -1,41 +1,18 @@
 """Tests `mufakat lock run`, which runs a command only while a lock is held."""
 
-import os
 import re
 import signal
-import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from subprocess import PIPE
-from typing import Any
 
 import pytest
 
-import mufakat.sync
 from mufakat_cli.guard import guard
 from mufakat_cli.lock import running as commands
 from tests.cluster.tools import wait_until
-from tests.library.adapters import MUFAKAT
+from tests.library.cli.lock_process import AT_A_TERMINAL, WITH_GRACE, ask, ended, is_gone, line, run, running, type_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
 
-#: The CLI with a shorter grace period between a lost lock and SIGKILL.
-WITH_GRACE = (
-    "from mufakat_cli import entry; from mufakat_cli.lock import running; running.KILL_SECONDS = {}; entry.main()"
-)
-IMPATIENT = (sys.executable, "-c", WITH_GRACE.format(0.1))
-#: The CLI on a pseudo-terminal that the test controls. It prints each signal that it forwards.
-AT_A_TERMINAL = (
-    sys.executable,
-    "-c",
-    "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))",
-    sys.executable,
-    "-c",
-    "from mufakat_cli import entry; from mufakat_cli.guard.guarded import Guarded; send = Guarded.send_signal\n"
-    "Guarded.send_signal = lambda self, number: (print('hands on', number.name, flush=True), send(self, number))\n"
-    "entry.main()",
-)
 #: Waits for Ctrl-C, then sends SIGTERM to its parent and waits for the next signal.
 INTERRUPTED = """
 import os, signal
@@ -46,49 +23,6 @@ assert signal.sigwait(watched) == signal.SIGINT
 os.kill(os.getppid(), signal.SIGTERM)
 signal.sigwait(watched)
 """
-
-
-@contextmanager
-def running(*arguments: str, program: Sequence[str] = (MUFAKAT,)) -> Iterator[subprocess.Popen[str]]:
-    """Starts `mufakat lock run` with these arguments, and terminates it when the block ends."""
-    words = [*program, "lock", "run", *arguments]
-    with subprocess.Popen(words, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True, start_new_session=True) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
-            process.wait(timeout=30)
-
-
-def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
-    """Waits for the process, and returns its exit code, standard output and standard error."""
-    out, err = process.communicate(timeout=30)
-    return process.returncode, out, err
-
-
-def run(*arguments: str) -> tuple[int, str, str]:
-    with running(*arguments) as process:
-        return ended(process)
-
-
-def line(process: subprocess.Popen[str]) -> str:
-    return process.stdout.readline().strip()
-
-
-def type_in(process: subprocess.Popen[str], keys: str) -> None:
-    process.stdin.write(keys)
-    process.stdin.flush()
-
-
-def ask(operation: str, key: str) -> dict[str, Any]:
-    with mufakat.sync.connect(os.environ["MUFAKAT_NODES"]) as client:
-        return client.ask(f"lock.{operation}", {"key": key}, changes=operation != "status")
-
-
-def is_gone(pid: int) -> bool:
-    """Returns True if the process has exited, even if it is still a zombie."""
-    shown = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False).stdout
-    return not shown.strip() or shown.startswith("Z")
 
 
 @pytest.mark.nightly

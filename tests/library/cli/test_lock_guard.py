@@ -13,17 +13,7 @@ import pytest
 import mufakat.sync
 from mufakat_cli.guard import guard
 from tests.cluster.tools import wait_until
-from tests.library.cli.test_lock_command import (
-    AT_A_TERMINAL,
-    IMPATIENT,
-    ask,
-    ended,
-    is_gone,
-    line,
-    run,
-    running,
-    type_in,
-)
+from tests.library.cli.lock_process import AT_A_TERMINAL, IMPATIENT, ask, ended, is_gone, line, run, running, type_in
 
 pytestmark = [
     pytest.mark.long,

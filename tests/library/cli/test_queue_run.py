@@ -13,8 +13,8 @@ import pytest
 import mufakat.sync
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.adapters import MUFAKAT
+from tests.library.queue_tools import due_in_s
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
-from tests.library.test_queue_settings import due_in_s
 
 pytestmark = pytest.mark.long
 

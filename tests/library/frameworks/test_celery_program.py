@@ -4,45 +4,22 @@
 """
 
 import json
-import logging
 import shutil
 import signal
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from mufakat_server.services.tools.launcher.redis_ports import redis_port
 from tests.cluster.tools import Cluster
-from tests.library.adapters import Process, addresses_of
+from tests.library.adapters import addresses_of
 from tests.library.brokers import BROKERS, redis_server, url_of
+from tests.library.frameworks.celery_runs import EXPECTED, PROGRAM, result_of, run_everything, start_sender, worker
 from tests.tiers import needs_redis
 
 pytestmark = pytest.mark.cluster
-
-EXPECTED = {
-    "direct": {"by route": "one", "by call": "one", "other key": "two", "by queue": "one"},
-    "topic": {
-        "sport.tennis.final": ["one"],
-        "weather.europe": ["two"],
-        "sport.europe": ["one", "two"],
-        "europe.europe": ["two"],
-        "weather.asia": [],
-    },
-    "fanout": ["one", "two"],
-    "priorities": ["urgent", "high", "normal", "low"],
-    "eta": {"eta is kept": True, "countdown is kept": True},
-    "chord": 91,
-    "retries": 2,
-    "revocation": {"confirmed": 2, "error": "TaskRevokedError", "runs": []},
-    "killed process": {"redelivered": True},
-}
-
-logger = logging.getLogger(__name__)
 
 
 @pytest.fixture
@@ -58,7 +35,7 @@ def install(running: Cluster, tmp_path: Path) -> Iterator[Callable[..., Path]]:
             else:
                 # Chords need a result backend other than `rpc://`. Use the cluster's own Redis port.
                 url, backend = url_of(addresses_of(running)), f"redis://127.0.0.1:{redis_port_of(running)}/0"
-            shutil.copy(Path(__file__).with_name("celery_program.py"), folder / "program.py")
+            shutil.copy(PROGRAM, folder / "program.py")
             (folder / "settings.json").write_text(json.dumps({"broker": url, "backend": backend, "options": options}))
             return folder
 
@@ -67,34 +44,6 @@ def install(running: Cluster, tmp_path: Path) -> Iterator[Callable[..., Path]]:
 
 def redis_port_of(cluster: Cluster) -> int:
     return redis_port(cluster.backend.cluster, cluster.backend.topology.nodes[0])
-
-
-def worker(folder: Path, name: str, processes: int, queues: str) -> Process:
-    options = ("--pool", "prefork", "--concurrency", str(processes), "--hostname", f"{name}@test", "--queues", queues)
-    return Process(folder, "celery", "-A", "program", "worker", "--without-mingle", *options)
-
-
-def start_sender(folder: Path, part: str) -> subprocess.Popen[bytes]:
-    return subprocess.Popen([sys.executable, "program.py", part], cwd=folder, stdout=subprocess.PIPE)
-
-
-def result_of(sender: subprocess.Popen[bytes]) -> Any:
-    """The sender has its own timeouts."""
-    output, _ = sender.communicate()
-    assert 0 == sender.returncode
-    return json.loads(output)
-
-
-def run_everything(folder: Path) -> dict[str, Any]:
-    with (
-        worker(folder, "one", 2, "general,videos,sport,everyone"),
-        worker(folder, "two", 1, "images,europe,everyone"),
-        start_sender(folder, "everything") as sender,
-    ):
-        results: dict[str, Any] = result_of(sender)
-    for name, value in results.items():
-        logger.warning("%-8s %-15s %s", folder.name, name, value)
-    return results
 
 
 @needs_redis

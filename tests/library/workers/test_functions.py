@@ -4,10 +4,9 @@ import asyncio
 import signal
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
 from threading import Barrier, Event
-from typing import Any
 
 import pytest
 
@@ -16,19 +15,8 @@ import mufakat.sync
 from mufakat import _client_base, _handler
 from mufakat._consuming import consumer
 from tests.helpers import WITHIN_SECONDS
-from tests.library.scripted import LATE, ScriptedNode, concurrently, given, scripted
-
-
-@asynccontextmanager
-async def working(
-    function: Callable[[Any], Any], *, visibility: float = 30, **options: Any
-) -> AsyncIterator[tuple[asyncio.Task[Any], ScriptedNode]]:
-    """Runs the function as a worker and delivers one message to it."""
-    async with scripted() as (client, node):
-        client.queue("q", visibility=visibility).worker(**options)(function)
-        async with concurrently(client.run()) as running:
-            await node.deliver(1)
-            yield running, node
+from tests.library.queue_tools import working
+from tests.library.scripted import LATE, concurrently, given, scripted
 
 
 async def test_threaded_worker_reaches_the_requested_concurrency():

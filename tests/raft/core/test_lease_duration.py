@@ -7,8 +7,8 @@ import pytest
 from mufakat_server.raft.core import leases
 from mufakat_server.raft.core.lease_duration import LATE_RENEWALS
 from mufakat_server.raft.core.messages import AppendEntries
+from tests.raft.core.lease_tools import AGREED, LEASE, LONGEST_MS, answer, leading
 from tests.raft.core.replica import leader_of
-from tests.raft.core.test_leases import AGREED, LEASE, LONGEST_MS, answer, leading
 
 SHORT_MS, HOLD_MS = 220, 3_000
 OPTIONS = {"short_lease_ms": SHORT_MS, "long_lease_hold_ms": HOLD_MS}

@@ -11,8 +11,8 @@ import pytest
 from mufakat_server.raft.core import leases
 from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.types import Index
+from tests.raft.core.lease_tools import AGREED, acknowledged, answer, granted, leading
 from tests.raft.core.replica import Replica
-from tests.raft.core.test_leases import AGREED, acknowledged, answer, granted, leading
 from tests.simulation.invariants.group import Group
 from tests.simulation.invariants.observer import Violation
 from tests.simulation.invariants.times import LeasesGranted

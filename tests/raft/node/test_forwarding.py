@@ -19,24 +19,8 @@ from mufakat_server.raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERL
 from mufakat_server.raft.requests.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
 from mufakat_server.raft.requests.read_index import ASK_AGAIN_MS, ReadIndexClient
 from tests.raft.core.replica import Replica, follower_of, win
+from tests.raft.node.forwarding_follower import Follower
 from tests.raft.node.group import ListMachine
-
-
-class Follower:
-    """The `Proposals` of node `f`, which follows `leader` in term 5. A new instance simulates a restart."""
-
-    def __init__(self, leader: str = "x") -> None:
-        core = RaftCore(CoreConfig(id="f"), Configuration(voters=("f", "old", "x")), random=Random(1), now_ms=0)
-        core.state.become_follower(5, leader)
-        self.sent: list[Any] = []
-        self.is_reachable = True
-        self.proposals = Proposals(core, lambda message: (self.sent.append(message), self.is_reachable)[1], b"+".join)
-
-    def forward(self, command: bytes) -> tuple[Forward, asyncio.Future]:
-        future = asyncio.get_running_loop().create_future()
-        self.proposals.add(Proposal(command, future, 1_000, 1_800))
-        self.proposals.feed(1)
-        return self.sent[-1], future
 
 
 async def test_forward_reply_from_before_a_restart_or_from_another_node_is_ignored():

@@ -7,11 +7,11 @@ import pytest
 
 from mufakat_server.raft.node import PAUSED_TOPIC
 from mufakat_server.services.simulation.world import mufakat_world
-from tests.raft.core.test_leases import AGREED, acknowledged, answer, heartbeat, leading
+from tests.raft.core.lease_tools import AGREED, acknowledged, answer, heartbeat, leading
 from tests.services.protocols.redis.tools import said
 from tests.simulation.plan import REDIS_PORT
-from tests.simulation.test_redis_nodes import connect
-from tests.simulation.test_redis_nodes import world as world
+from tests.simulation.redis_world import connect
+from tests.simulation.redis_world import world as world
 
 
 @pytest.mark.parametrize(

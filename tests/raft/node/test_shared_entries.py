@@ -7,8 +7,8 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.peer_messages import ForwardReply
 from mufakat_server.raft.requests.proposals import SHARING_BYTES_MAX, SHARING_MAX, Proposal
 from mufakat_server.raft.state_machine import ApplyContext
+from tests.raft.node.forwarding_follower import Follower
 from tests.raft.node.group import Group, ListMachine
-from tests.raft.node.test_forwarding import Follower
 
 
 class Sharing(Follower):

@@ -15,7 +15,7 @@ from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS
 from tests.helpers import eventually, serving
 from tests.raft.node.peer_stubs import Receiver, linked
-from tests.raft.node.test_stream import Wire
+from tests.raft.node.stream_wire import Wire
 from tests.tiers import needs_user_timeout
 
 

@@ -28,43 +28,10 @@ from mufakat_server.raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT
 from mufakat_server.raft.transport.timeouts import PeerTimeouts
 from tests.helpers import eventually, patch_dns, serving
 from tests.raft.node.peer_stubs import SECRET, Receiver, linked, listening, peers_of
+from tests.raft.node.stream_wire import Wire
 
 #: Payload sizes at the boundaries between WebSocket's three length encodings.
 SIZES = (0, 1, 125, 126, (1 << 16) - 1, 1 << 16, 300_000)
-
-
-class Wire(asyncio.Transport):
-    """A fake transport that records all written bytes."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.protocol: Any = asyncio.Protocol()
-        self.written = b""
-        self.closed = False
-        self.unsent = 0
-
-    def get_protocol(self) -> Any:
-        return self.protocol
-
-    def set_protocol(self, protocol: Any) -> None:
-        self.protocol = protocol
-
-    def write(self, data: Any) -> None:
-        self.written += data
-
-    def writelines(self, parts: Any) -> None:
-        self.written += b"".join(parts)
-
-    def is_closing(self) -> bool:
-        return self.closed
-
-    def close(self) -> None:
-        self.closed = True
-
-    abort = close
-
-    def get_write_buffer_size(self) -> int:
-        return self.unsent
 
 
 class ReceivedFrames(list[tuple[int, bytes]]):

@@ -72,3 +72,14 @@ def segments(directory: Path) -> list[Path]:
 
 def indexes(recovered: Recovered) -> list[int]:
     return [item.index for item in recovered.entries]
+
+
+def filled(directory: Path) -> None:
+    """Writes a log with two snapshots, several segments and a replaced suffix."""
+    storage, _ = reopen(directory)
+    storage.write([write_of(1, 6, size=700, hard_state=HardState(1, "node1"))])
+    take_snapshot(storage, meta(3), b"three")
+    storage.write([write_of(6, 9, term=2, size=700, hard_state=HardState(2))])
+    take_snapshot(storage, meta(7, 2), b"seven", b"more")
+    storage.write([write_of(10, 10, term=2)])
+    storage.close()

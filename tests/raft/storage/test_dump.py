@@ -4,23 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.raft.core.types import HardState
 from mufakat_server.raft.storage import CorruptLog, CorruptSnapshot
 from mufakat_server.raft.storage.dump import Found, data_directories, dump, verify
 from mufakat_server.raft.storage.record import FORMAT_VERSION
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
-from tests.raft.storage.builders import meta, reopen, segments, take_snapshot, write_of
-
-
-def filled(directory: Path) -> None:
-    """Writes a log with two snapshots, several segments and a replaced suffix."""
-    storage, _ = reopen(directory)
-    storage.write([write_of(1, 6, size=700, hard_state=HardState(1, "node1"))])
-    take_snapshot(storage, meta(3), b"three")
-    storage.write([write_of(6, 9, term=2, size=700, hard_state=HardState(2))])
-    take_snapshot(storage, meta(7, 2), b"seven", b"more")
-    storage.write([write_of(10, 10, term=2)])
-    storage.close()
+from tests.raft.storage.builders import filled, reopen, segments, write_of
 
 
 def contents(directory: Path) -> dict[str, bytes]:

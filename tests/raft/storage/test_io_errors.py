@@ -14,6 +14,7 @@ from mufakat_server.raft.storage.recovery import LogContents
 from mufakat_server.raft.storage.segment import SegmentWriter
 from mufakat_server.raft.storage.wal import Wal
 from tests.raft.storage.builders import SEGMENT_BYTES, indexes, meta, opened, write_of
+from tests.raft.storage.io_faults import NEED_SPACE, Fault
 from tests.raft.storage.memory import MEMORY_DIRECTORY
 from tests.raft.storage.oracle import Oracle, check_recovered
 from tests.raft.storage.power_loss import PowerLossFiles
@@ -21,32 +22,6 @@ from tests.raft.storage.workloads import EVERY_WORK, Work, append
 from tests.raft.storage.workloads import snapshot_file as snapshot_of
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
-
-#: The operations that can fail with ENOSPC.
-NEED_SPACE = ("create", "write", "preallocate")
-
-
-class Fault:
-    """Fails one operation of the given kinds after `number` successes. With `lasts`, all later ones fail too.
-    `after` records the operations after the first failure.
-    """
-
-    def __init__(self, number: int, code: int, kinds: tuple[str, ...] = ("",), *, lasts: bool = False) -> None:
-        self.left = number
-        self.code = code
-        self.kinds = kinds
-        self.lasts = lasts
-        self.struck = False
-        self.after: list[str] = []
-
-    def __call__(self, operation: str) -> None:
-        if self.struck:
-            self.after.append(operation)
-        if operation.startswith(self.kinds) and (self.lasts or not self.struck):
-            self.left -= 1
-            if self.left < 0:
-                self.struck = True
-                raise OSError(self.code, operation)
 
 
 def interrupted(work: Work, code: int, kinds: tuple[str, ...] = ("",), *, lasts: bool = False) -> Iterator[tuple]:

@@ -10,6 +10,7 @@ from itertools import count
 import pytest
 
 from mufakat_server.raft.payload_refs import listed_in_all
+from tests.raft.storage.io_faults import NEED_SPACE, Fault
 from tests.raft.storage.payload_workloads import (
     EVERY_WORK,
     Node,
@@ -21,7 +22,6 @@ from tests.raft.storage.payload_workloads import (
     replace_damaged,
 )
 from tests.raft.storage.power_loss import Moment, PowerLossFiles
-from tests.raft.storage.test_io_errors import NEED_SPACE, Fault
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("small_payload_files")]
 every_work = pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)

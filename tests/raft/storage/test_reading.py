@@ -9,7 +9,7 @@ import pytest
 from mufakat_server.raft.storage import DataDirectoryInUse, open_storage
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.reading import reading
-from tests.raft.storage.test_dump import filled
+from tests.raft.storage.builders import filled
 
 
 def test_reader_and_running_node_exclude_each_other(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from mufakat_server.common.system.disk_space import watch_disk
 from mufakat_server.services.app import TASKS
 from mufakat_server.services.base.node import data_watch
 from tests.helpers import eventually, serving
-from tests.services.operations.test_maintenance import node_app, ready, ready_node
+from tests.services.node_in_process import node_app, ready, ready_node
 
 pytestmark = pytest.mark.long
 

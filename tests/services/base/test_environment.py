@@ -23,7 +23,7 @@ from mufakat_server.services.protocols.http.routes import CONTEXT
 from tests.cluster.tools import free_node_port
 from tests.helpers import eventually, serving
 from tests.raft.storage.memory import MemoryFiles
-from tests.services.operations.test_maintenance import ready
+from tests.services.node_in_process import ready
 
 #: 2030-01-01.
 WALL_US = 1_893_456_000_000_000

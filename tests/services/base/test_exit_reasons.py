@@ -2,12 +2,9 @@
 (services/base/node/exit_reasons.py)."""
 
 import errno
-import json
 import os
 import socket
-import subprocess
 from collections.abc import Callable
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -15,7 +12,7 @@ import pytest
 from mufakat_server.raft.storage.files import RealFile, RealFiles
 from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.base.node.exit_reasons import advice_for, describe
-from tests.cluster.tools import COMMAND, ROOT
+from tests.services.base.failing_start import last_line, serve
 
 
 def fail(*arguments: object) -> None:
@@ -91,25 +88,6 @@ def test_a_file_system_without_directory_sync_is_named_as_the_cause(tmp_path, mo
 
     assert describe(error) == f"{tmp_path}: Its file system cannot sync a folder"
     assert "choose another folder with MUFAKAT_DATA_DIR" in advice_for(error)
-
-
-def serve(folder: Path, *flags: str) -> tuple[int, str]:
-    """Runs a node that is expected to exit. Returns its exit code and its output."""
-    done = subprocess.run(
-        [*COMMAND, "serve", "--client-port", "0", *flags],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        cwd=folder,
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)},
-    )
-    return done.returncode, done.stdout + done.stderr
-
-
-def last_line(log: str) -> dict[str, str]:
-    assert "Traceback" not in log
-    return json.loads(log.splitlines()[-1])
 
 
 @pytest.mark.long

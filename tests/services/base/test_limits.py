@@ -12,8 +12,8 @@ from mufakat_server.services.base.replicated.machine import UnknownCommand
 from mufakat_server.services.operations import limits as limit_routes
 from mufakat_server.services.operations.catalogue import SERVICES
 from tests.services.log import Log
+from tests.services.queue.random_commands import note_deliveries, random_command
 from tests.services.queue.server import Queues, queues
-from tests.services.queue.test_machine_random import note_deliveries, random_command
 
 
 def snapshot_of(log: Log) -> list[bytes]:

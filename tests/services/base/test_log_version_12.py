@@ -7,7 +7,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache.replicated.commands import Fill, Incr, RenewLeases
 from mufakat_server.services.lock.replicated.commands import Acquire, CancelWaits, DropWaiters
-from tests.services.log import Log
+from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_12.msgpack")
 
@@ -29,13 +29,6 @@ COMMANDS = {
         Incr("n", 1, "node1", None, 90_000),
     ),
 }
-
-
-def replayed(group, entries):
-    log = Log(group)
-    for entry in entries:
-        log.apply(entry, 1)
-    return log
 
 
 def restored(group):

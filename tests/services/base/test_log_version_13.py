@@ -6,7 +6,7 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache.replicated.commands import Fill, Put
-from tests.services.base.test_log_version_12 import replayed
+from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_13.msgpack")
 

@@ -7,7 +7,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, ReportDisk
-from tests.services.base.test_log_version_12 import replayed
+from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_14.msgpack")
 

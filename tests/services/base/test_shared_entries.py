@@ -6,7 +6,7 @@ from mufakat_server.services.base.replicated.envelope import BATCH_SINCE, encode
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
-from tests.services.base.test_versions import Node
+from tests.services.base.version_tools import Node
 from tests.services.log import Log
 
 

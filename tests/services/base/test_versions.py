@@ -1,18 +1,15 @@
 """Tests the log version of a group: how it is raised, which commands it allows, and how it stops an older node."""
 
 from inspect import signature
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.common.wire import pack, unpack
-from mufakat_server.raft.core.ready import Persist
-from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
-from mufakat_server.raft.storage import UnknownFormat, open_storage
+from mufakat_server.raft.storage import UnknownFormat
 from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.base.node.damaged import note_release
 from mufakat_server.services.base.node.exit_reasons import advice_for, describe
@@ -34,27 +31,10 @@ from mufakat_server.services.tools.launcher.inspection.cluster_view import Clust
 from mufakat_server.services.tools.launcher.topology import Node as TopologyNode
 from mufakat_server.services.tools.offline.disks import loaded_machine
 from tests.helpers import serving
-from tests.services.base.test_replicated_snapshots import digest, live
-from tests.services.operations.test_maintenance import node_app, why_lock_is_not_ready
+from tests.services.base.version_tools import Node, applied, write_raised
+from tests.services.node_in_process import node_app, why_lock_is_not_ready
 from tests.services.releases import NEXT, EarlierNote, Note, Take, nexts, todays
-
-
-def applied(machine: ReplicatedMachine, *commands: Any) -> list[tuple[dict, list]]:
-    """Applies the commands and returns the result and the events of each."""
-    return live(machine, [(1_000, command, None) for command in commands], first_index=1)
-
-
-class Node:
-    """A fake `RaftNode` that records proposals."""
-
-    def __init__(self, machine: ReplicatedMachine) -> None:
-        self.machine = machine
-        self.proposed: list[bytes] = []
-
-    async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> dict[str, Any]:
-        self.proposed.append(command)
-        return {"ok": True}
-
+from tests.services.sample_states import digest
 
 # Raising the version
 
@@ -111,20 +91,6 @@ def test_a_snapshot_of_a_later_version_is_rejected_without_changing_the_state():
 
 
 # A real node
-
-
-def write_raised(directory: Path, *, snapshot: bool) -> None:
-    """Writes the data of a single-node group at the next log version, optionally with a snapshot."""
-    machine = nexts()
-    applied(machine, RaiseVersion(NEXT))
-    entry = Entry(1, 1, 1_000, EntryKind.COMMAND, encode_command(RaiseVersion(NEXT)))
-    storage, _ = open_storage(directory)
-    storage.write([Persist(HardState(1), (entry,))])
-    if snapshot:
-        meta = SnapshotMeta(1, 1, 1_000, Configuration(("node1",)))
-        storage.save_snapshot(meta, machine.snapshot())
-        storage.mark_snapshot(meta)
-    storage.close()
 
 
 @pytest.mark.long

@@ -28,33 +28,13 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.eviction import is_over
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
-from mufakat_server.services.cache.replicated.machine import CacheMachine
-from tests.services.cache.tools import Log, lines_of, observable
+from tests.services.cache.tools import Log, begin_large, cache, changes, lines_of, observable, redis_set
 
 HOUR_MS = 3_600_000
 
 
-def cache(policy="volatile-first", **limits):
-    log = Log(CacheMachine(**limits))
-    log.apply(SetEviction(policy))
-    return log
-
-
-def changes(keys, value=b"1", ttl_ms=None):
-    return tuple((key, value, ttl_ms, (), False) for key in keys)
-
-
-def redis_set(keys, value=b"1", ttl_ms=None, **fields):
-    return ConditionalWrite((), changes(keys, value, ttl_ms), "node1", wall_ms=1, **fields)
-
-
 def keys_of(log):
     return "".join(sorted(line.key for line in lines_of(log.machine)))
-
-
-def begin_large(log, staged):
-    log.apply(BeginLarge("node1"))
-    log.apply(StagePart(changes=staged, wall_ms=1))
 
 
 def finish(log):

@@ -6,6 +6,7 @@ from typing import Any
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.local.filling import FillCoordinator
+from mufakat_server.services.cache.replicated.commands import BeginLarge, ConditionalWrite, SetEviction, StagePart
 from mufakat_server.services.cache.replicated.directory import STATES
 from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
@@ -78,3 +79,22 @@ def copy(machine: CacheMachine, version: int = KNOWN, /, **bounds: int) -> Cache
     restored = CacheMachine(**bounds)
     restored.restore(unpack(pack(list(machine.snapshot(version)))))
     return restored
+
+
+def cache(policy="volatile-first", **limits):
+    log = Log(CacheMachine(**limits))
+    log.apply(SetEviction(policy))
+    return log
+
+
+def changes(keys, value=b"1", ttl_ms=None):
+    return tuple((key, value, ttl_ms, (), False) for key in keys)
+
+
+def redis_set(keys, value=b"1", ttl_ms=None, **fields):
+    return ConditionalWrite((), changes(keys, value, ttl_ms), "node1", wall_ms=1, **fields)
+
+
+def begin_large(log, staged):
+    log.apply(BeginLarge("node1"))
+    log.apply(StagePart(changes=staged, wall_ms=1))

@@ -7,9 +7,9 @@ import pytest
 
 from mufakat_server.services.compat.lock import Version0LockMachine
 from mufakat_server.services.lock.replicated import graph_view, wait_lists
+from tests.services.lock.comparison import Comparison, crowded
 from tests.services.lock.driver import Driver, in_line
 from tests.services.lock.reference_model import ReferenceLocks
-from tests.services.lock.test_machine_random import Comparison, crowded
 
 OWNERS, KEYS = "abcdef", ("k1", "k2", "k3")
 

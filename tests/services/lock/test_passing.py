@@ -10,8 +10,8 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.lock.replicated import deadlock_detection
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
+from tests.services.lock.comparison import Comparison
 from tests.services.lock.driver import LockLog, copied, everything
-from tests.services.lock.test_machine_random import Comparison
 from tests.tiers import seeds
 
 KEYS = "abcde"

@@ -9,7 +9,7 @@ from mufakat_server.raft.reporting.election_history import ElectionRecord, Step
 from mufakat_server.services.operations import elections
 from mufakat_server.services.operations.groups import GroupQuery
 from mufakat_server.services.simulation.world import World, mufakat_world
-from tests.services.operations.test_history import ask
+from tests.services.simulated_requests import ask
 
 
 def told(world: World, node: str, group: str = "lock") -> list[dict[str, Any]]:

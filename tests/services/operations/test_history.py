@@ -1,9 +1,7 @@
 """Tests a node's metrics for the last minutes (services/operations/history.py and item_history.py)."""
 
 import asyncio
-from typing import Any
 
-import aiohttp
 import pytest
 
 from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
@@ -11,7 +9,8 @@ from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.operations.request_metrics import EMPTY_COUNTS, RequestMetrics
 from mufakat_server.services.queue.local import history as queue_history
-from mufakat_server.services.simulation.world import World, mufakat_world
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.services.simulated_requests import ask, send
 
 COLUMNS = {
     "event_loop_lag_p50_ms", "event_loop_lag_p99_ms",
@@ -23,17 +22,6 @@ COLUMNS = {
     "lock.held", "lock.waiting", "queue.depth", "queue.in_flight", "queue.dead",
     "cache.hits_per_s", "cache.misses_per_s",
 }  # fmt: skip
-
-
-async def send(url: str, body: dict[str, Any]) -> dict[str, Any]:
-    async with aiohttp.request("POST" if body else "GET", url, json=body or None) as response:
-        assert response.status == 200, await response.text()
-        return await response.json()
-
-
-def ask(world: World, path: str, *, at: str = "n1", **body: Any) -> dict[str, Any]:
-    """Sends a request to a simulated node (a POST if there is a body), and returns the response."""
-    return world.run(send(world.url(at) + path, body))
 
 
 def total_of(rates: list[float | None]) -> int:

@@ -22,10 +22,10 @@ from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.helpers import serving
 from tests.released.data.opening import REDIS_PORT, ROOT, unpacked, versions
 from tests.services.disks import damage_log
-from tests.services.operations.test_maintenance import node_app, ready_node
+from tests.services.node_in_process import node_app, ready_node
 from tests.services.protocols.redis.tools import RedisClient
 from tests.services.protocols.sqs.requests import serialized
-from tests.services.tools.test_cli_storage import run
+from tests.services.tools.commands import run
 
 pytestmark = pytest.mark.long
 

@@ -14,7 +14,7 @@ from mufakat_server.services.protocols.http.stream.outbox import Outbox
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.recovery import payload_repair
 from mufakat_server.services.tools.launcher.recovery.payload_repair import repair_payloads
-from tests.services.queue.test_payloads_on_disk import backlog_of, text
+from tests.services.queue.backlog import backlog_of, text
 
 pytestmark = pytest.mark.long
 

@@ -6,8 +6,8 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.queue.replicated import messages
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
 from tests.helpers import eventually
+from tests.services.queue.consumer import Consumer
 from tests.services.queue.server import Queues
-from tests.services.queue.test_subscriptions import Consumer
 
 
 async def consumers_of(served: Queues, state: str = "in_flight") -> list[tuple[Any, Any]]:

@@ -7,7 +7,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch, Nack, Reject
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
-from tests.services.queue.test_log_version_9 import replayed
+from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_10.msgpack")
 
@@ -39,8 +39,8 @@ COMMANDS = (
 
 def test_stored_entries_and_snapshot_give_the_same_state():
     entries, chunks = unpack(STORED.read_bytes())
-    assert list(replayed(entries).machine.snapshot()) == chunks
-    log = replayed(entries).restored()
+    assert list(replayed("queue", entries).machine.snapshot()) == chunks
+    log = replayed("queue", entries).restored()
     store = log.machine.inner.store
 
     for sweep_id in (1, 2, 3):
@@ -53,4 +53,4 @@ def test_stored_entries_and_snapshot_give_the_same_state():
 
 if __name__ == "__main__":
     encoded = [encode_command(each) for each in COMMANDS]
-    STORED.write_bytes(pack([encoded, list(replayed(encoded).machine.snapshot())]))
+    STORED.write_bytes(pack([encoded, list(replayed("queue", encoded).machine.snapshot())]))

@@ -7,7 +7,7 @@ from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
-from tests.services.queue.test_log_version_9 import replayed
+from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_11.msgpack")
 
@@ -36,8 +36,8 @@ COMMANDS = (
 
 def test_stored_entries_and_snapshot_give_the_same_state():
     entries, chunks = unpack(STORED.read_bytes())
-    assert list(replayed(entries).machine.snapshot()) == chunks
-    store = replayed(entries).restored().machine.inner.store
+    assert list(replayed("queue", entries).machine.snapshot()) == chunks
+    store = replayed("queue", entries).restored().machine.inner.store
     jobs = store.queues["jobs"]
 
     assert [store.messages[each].details.headers for each in (1, 2, 3)] == [b"", b'{"n":2}', b'{"n":3}']
@@ -48,4 +48,4 @@ def test_stored_entries_and_snapshot_give_the_same_state():
 
 if __name__ == "__main__":
     encoded = [encode_command(each) for each in COMMANDS]
-    STORED.write_bytes(pack([encoded, list(replayed(encoded).machine.snapshot())]))
+    STORED.write_bytes(pack([encoded, list(replayed("queue", encoded).machine.snapshot())]))

@@ -10,7 +10,7 @@ from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch, Extend, Reject
 from mufakat_server.services.queue.schedules.commands import Schedule
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
-from tests.services.log import Log
+from tests.services.log import replayed
 
 STORED = Path(__file__).with_name("log_version_9.msgpack")
 FIRST = Enqueue("q", b"1", dedup_id="a")
@@ -32,17 +32,10 @@ COMMANDS = (
 )
 
 
-def replayed(entries):
-    log = Log("queue")
-    for entry in entries:
-        log.apply(entry, 1)
-    return log
-
-
 def test_stored_entries_and_snapshot_give_the_same_state():
     entries, chunks = unpack(STORED.read_bytes())
-    assert list(replayed(entries).machine.snapshot()) == chunks
-    log = replayed(entries).restored()
+    assert list(replayed("queue", entries).machine.snapshot()) == chunks
+    log = replayed("queue", entries).restored()
     store = log.machine.inner.store
 
     assert log(FIRST, "order")["replayed"] and log(GROUPED, "~auto.1")["replayed"] and log(FIRST)["duplicate"]
@@ -55,4 +48,4 @@ if __name__ == "__main__":
     encoded = [
         encode_command(each, idempotency_key=key, fingerprint=key and fingerprint(each)) for each, key in COMMANDS
     ]
-    STORED.write_bytes(pack([encoded, list(replayed(encoded).machine.snapshot())]))
+    STORED.write_bytes(pack([encoded, list(replayed("queue", encoded).machine.snapshot())]))

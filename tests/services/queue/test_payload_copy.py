@@ -16,7 +16,7 @@ from mufakat_server.raft.storage.backup import backup_payloads
 from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
 from mufakat_server.services.base.replicated.envelope import byte_strings_in, encode_command, join_commands
 from mufakat_server.services.queue.replicated.commands import Enqueue
-from tests.services.queue.test_payloads_on_disk import FILE_BYTES, backlog_of, text
+from tests.services.queue.backlog import FILE_BYTES, backlog_of, text
 
 pytestmark = pytest.mark.long
 

@@ -17,8 +17,7 @@ from mufakat_server.services.base.replicated.key_archive import KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.queue.replicated import commands, message_table, snapshots
-from tests.services.base.test_log_version_12 import replayed
-from tests.services.log import Log
+from tests.services.log import Log, replayed
 
 STORED = Path(__file__).with_name("payload_refs.msgpack")
 

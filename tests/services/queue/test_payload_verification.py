@@ -9,7 +9,7 @@ import pytest
 
 from mufakat_server.raft.payloads import verifying
 from mufakat_server.raft.storage.record import FILE_HEADER_BYTES, RECORD_BYTES_MIN
-from tests.services.queue.test_payloads_on_disk import backlog_of, text
+from tests.services.queue.backlog import backlog_of, text
 
 pytestmark = pytest.mark.long
 

@@ -6,7 +6,7 @@ from mufakat_server.services.queue.replicated import sweeps
 from mufakat_server.services.queue.replicated.commands import Configure, Redrive
 from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
 from tests.services.queue.driver import Driver
-from tests.services.queue.test_moves import fail_first, put, ready
+from tests.services.queue.move_tools import fail_first, put, ready
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.services.queue.replicated.commands import Ack, Cancel, Configure, Dequeue, Enqueue, Redrive
 from mufakat_server.services.queue.replicated.store import REQUEUE_SINCE
 from tests.services.queue.driver import Driver
-from tests.services.queue.test_moves import begin, fail_first, go_on, put, ready
+from tests.services.queue.move_tools import begin, fail_first, go_on, put, ready
 
 ONCE = Enqueue("q", b"1", dedup_id="index", until_done=True)
 

@@ -10,7 +10,7 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.queue.answers import Removals
 from mufakat_server.services.queue.local import retention
 from mufakat_server.services.queue.replicated.state import QueueSettings
-from tests.services.queue.test_moves import put
+from tests.services.queue.move_tools import put
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from mufakat_server.services.queue.replicated.commands import (
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.state import QueueCounters, QueueSettings
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
-from tests.services.queue.test_moves import put, ready
+from tests.services.queue.move_tools import put, ready
 
 PURGE = Purge("q", (READY, DELAYED, DEAD))
 DELETE = Delete("q", force=True)

@@ -12,8 +12,8 @@ from mufakat_server.services.queue.replicated.commands import Configure, Purge
 from mufakat_server.services.queue.replicated.messages import READY
 from mufakat_server.services.queue.sweeps import apply, operations, runner, state
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from tests.services.queue.move_tools import put, ready
 from tests.services.queue.server import Queues
-from tests.services.queue.test_moves import put, ready
 
 KEY = {"headers": {"Idempotency-Key": "k" * 128}}
 PURGE = StartSweep("purge", ("q", (READY,)))

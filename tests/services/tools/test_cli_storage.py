@@ -5,24 +5,12 @@ import os
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
-from mufakat_server.services.cli.main import main
-from tests.raft.storage.builders import segments
-from tests.raft.storage.test_dump import filled
+from tests.raft.storage.builders import filled, segments
 from tests.services.disks import damage_log
-
-
-def run(*arguments: str | Path) -> Result:
-    return CliRunner().invoke(main, [str(argument) for argument in arguments])
-
-
-def told(result: Result) -> str:
-    """Returns the output as one line. Fails if the command raised an unexpected exception."""
-    assert result.exception is None or isinstance(result.exception, SystemExit), result.exc_info
-    return " ".join(result.output.split())
+from tests.services.tools.commands import run, told
 
 
 def test_a_repaired_node_verifies_as_clean(tmp_path):

@@ -1,7 +1,6 @@
 """Tests offline backups from the data directory of a stopped node. The directory must stay unchanged."""
 
 import os
-from pathlib import Path
 
 import pytest
 
@@ -14,13 +13,9 @@ from mufakat_server.services.tools.launcher.errors import ClusterError, UsageErr
 from mufakat_server.services.tools.launcher.recovery.backups import back_up_disk
 from mufakat_server.services.tools.offline.restore import load_backup
 from tests.raft.storage.builders import segments
-from tests.services.base.test_replicated_snapshots import restored
 from tests.services.disks import MEMBERS, TERM, applied, entries_of, write_disk
-from tests.services.tools.test_cli_storage import run, told
-
-
-def content_of(root: Path) -> dict[str, bytes]:
-    return {str(path): path.read_bytes() for path in sorted(root.rglob("*")) if path.is_file()}
+from tests.services.sample_states import restored
+from tests.services.tools.commands import content_of, run, told
 
 
 @pytest.mark.parametrize(("group", "snapshot_at"), [("lock", 0), ("lock", -1), ("queue", 4), ("cache", 2)])

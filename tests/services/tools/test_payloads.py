@@ -21,8 +21,7 @@ from mufakat_server.services.tools.offline import payloads as offline_payloads
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
 from mufakat_server.services.tools.offline.verification import verify_with_payloads
 from tests.services.payload_disks import QueueDisk, damage_payload, payload_files, sent, stored_in
-from tests.services.tools.test_cli_storage import run, told
-from tests.services.tools.test_disk_backup import content_of
+from tests.services.tools.commands import content_of, restore, run, told
 
 pytestmark = pytest.mark.long
 
@@ -38,12 +37,6 @@ def small_files(monkeypatch):
 def disk(tmp_path):
     """Twelve payloads are in three files, and three more are only in the log."""
     return QueueDisk(tmp_path / "node1" / "data" / "queue").send(12).snapshot().send(3)
-
-
-def restore(file, data_dir):
-    result = run("restore", file, "--data-dir", data_dir, "--cluster", "node1=127.0.0.1:8001")
-    assert result.exit_code == 0, told(result)
-    return data_dir / "queue"
 
 
 def recover(disk):

@@ -22,12 +22,11 @@ from mufakat_server.services.tools.launcher.recovery.recovering import recover
 from mufakat_server.services.tools.offline import recovery
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import CounterJump
-from tests.services.base.test_exit_reasons import last_line, serve
-from tests.services.base.test_replicated_snapshots import restored
+from tests.services.base.failing_start import last_line, serve
 from tests.services.crash_injection import STEPS_MAX, is_killed_at
 from tests.services.disks import LIFE, TERM, applied, damage_log, entries_of, write_disk
-from tests.services.tools.test_cli_storage import run, told
-from tests.services.tools.test_disk_backup import content_of
+from tests.services.sample_states import restored
+from tests.services.tools.commands import content_of, run, told
 
 
 def node_data(root: Path, *groups: str, node: str = "node1") -> Path:

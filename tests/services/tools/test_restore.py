@@ -32,7 +32,7 @@ from mufakat_server.services.tools.offline.restore import (
     write_group,
 )
 from tests.services.backups import PLACE, TAKEN_MS, backup_in
-from tests.services.base.test_replicated_snapshots import live, restored
+from tests.services.sample_states import live, restored
 
 VOTERS = ("node1", "node2", "node3")
 SECOND_US = 1_000_000

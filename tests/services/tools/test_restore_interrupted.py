@@ -19,7 +19,7 @@ from mufakat_server.services.tools.offline import restore
 from mufakat_server.services.tools.offline.restore import is_empty, life_of
 from tests.services.backups import backup_in
 from tests.services.crash_injection import STEPS_MAX, is_killed_at
-from tests.services.tools.test_cli_storage import run, told
+from tests.services.tools.commands import run, told
 
 #: Backup files by group.
 FILES: dict[str, Path] = {}

@@ -11,10 +11,10 @@ from mufakat_server.services.protocols.redis.rdb.values import ZERO_ID, Hash, St
 from mufakat_server.services.protocols.redis.resp.values import to_json
 from mufakat_server.services.tools.transfer.exporting import export_keys
 from mufakat_server.services.tools.transfer.sources import FileSource
-from tests.services.cache.test_eviction import cache
+from tests.services.cache.tools import cache
 from tests.services.protocols.redis.rdb.random_values import stream_id
 from tests.services.protocols.redis.rdb.samples import LATER_MS, real_server
-from tests.services.tools.test_transfer_snapshot import TAKEN_MS, snapshot_of
+from tests.services.tools.cache_snapshots import TAKEN_MS, snapshot_of
 from tests.tiers import needs_redis
 
 

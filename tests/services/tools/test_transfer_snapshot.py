@@ -2,23 +2,10 @@
 
 import pytest
 
-from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from mufakat_server.services.cache.replicated import large_commits
 from mufakat_server.services.cache.replicated.commands import DecideLarge, Put
-from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.tools.launcher.recovery.backup_files import write_backup
-from mufakat_server.services.tools.transfer.snapshot import Snapshot
-from tests.services.cache.test_eviction import begin_large, cache, changes, redis_set
-
-TAKEN_MS = 1_700_000_000_000
-
-
-def snapshot_of(log, folder):
-    machine = SERVICES["cache"].replicated()
-    machine.inner = log.machine
-    encoder = BackupEncoder(BackupHead(TAKEN_MS, "cache", "node1", "0.1.0"), SnapshotMeta(log.index, 1, log.time_ms))
-    return Snapshot(write_backup(folder / "cache.backup", encoder.pieces(machine.snapshot())))
+from tests.services.cache.tools import begin_large, cache, changes, redis_set
+from tests.services.tools.cache_snapshots import TAKEN_MS, snapshot_of
 
 
 def keys_in_backup(log, folder):

@@ -4,8 +4,6 @@ import asyncio
 import errno
 import ssl
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import uvloop
@@ -14,40 +12,11 @@ from mufakat_server.common.net.tls import Tls
 from mufakat_server.services.base.node.exit_reasons import CannotListen
 from mufakat_server.services.protocols.http.listeners import OpenPort, listen_to
 from tests.helpers import eventually
+from tests.services.protocols.http.greeters import Greeters
 from tests.tls import Authority
 
 #: uvloop has its own server and TLS code.
 each_loop = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-
-
-class Greeter(asyncio.Protocol):
-    """Echoes the first data with a prefix, then closes the connection."""
-
-    def __init__(self, word: bytes) -> None:
-        self._word = word
-
-    def connection_made(self, transport: Any) -> None:
-        self._transport = transport
-
-    def data_received(self, data: bytes) -> None:
-        self._transport.write(self._word + b" " + data)
-        self._transport.close()
-
-
-class Greeters:
-    """A minimal listener for `listen_to`."""
-
-    limits = SimpleNamespace(body_timeout_s=1.0)
-
-    def __init__(self) -> None:
-        self.refused: list[str] = []
-        self.count_refused = self.refused.append
-
-    def __call__(self) -> Greeter:
-        return Greeter(b"served")
-
-    def unencrypted(self) -> Greeter:
-        return Greeter(b"use TLS")
 
 
 def port_of(opened: OpenPort) -> int:

@@ -4,6 +4,8 @@ from msgspec.structs import replace
 
 from mufakat_server.services.cache.request_limits import LimitsByVersion, limits_of
 
+COUNT = "local v = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], v) return v"
+
 
 def set_limits(redis, **limits):
     """Changes fields of the `RequestLimits` of all nodes."""

@@ -12,10 +12,10 @@ from mufakat_server.services.cache.replicated.tables import kept_replies
 from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
 from mufakat_server.services.protocols.redis.writes.messages import CommandRequest
 from tests.helpers import eventually
+from tests.services.protocols.redis.script_tools import COUNT
 from tests.services.protocols.redis.tools import Pushed, Refused, said
 
 LONG_KEY = "k" * 16_385
-COUNT = "local v = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], v) return v"
 
 
 async def test_concurrent_commands_share_an_entry(redis):

@@ -8,23 +8,8 @@ from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.protocols.redis.client_state import waiters
 from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
-from mufakat_server.services.protocols.redis.client_state.waiters import Waiters
 from tests.helpers import eventually
-from tests.services.protocols.redis.tools import said
-
-
-def count_blocked(redis):
-    return sum(len(host.parts[Waiters]) for host in redis.cluster.hosts.values())
-
-
-async def block(redis, node, *words):
-    """Returns a new client that is blocked in this command."""
-    client, before = await redis.connect(node), count_blocked(redis)
-    redis.cluster.log.advance(1)
-    client.writer.write(said(*words))
-    await eventually(lambda: count_blocked(redis) > before, within_s=10)
-    await redis.cluster.hosts[node].parts[SubscriptionTable].flush()
-    return client
+from tests.services.protocols.redis.tools import block, count_blocked, said
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.services.protocols.redis.table import COMMANDS
-from tests.services.protocols.redis.test_differential import redis_server
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.services.protocols.redis.tools import Refused
 from tests.tiers import REDIS_7_4, needs_redis_7_4
 

@@ -24,8 +24,7 @@ from tests.services.protocols.redis.rdb.samples import (
     sealed,
 )
 from tests.services.protocols.redis.script_tools import set_limits
-from tests.services.protocols.redis.test_blocking import block
-from tests.services.protocols.redis.tools import Refused, redis_cluster
+from tests.services.protocols.redis.tools import Refused, block, redis_cluster
 from tests.tiers import needs_redis, seeds
 
 TEXT, LIST = encode(b"text"), encode([b"a", b"b"])

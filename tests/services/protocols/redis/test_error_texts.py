@@ -9,7 +9,7 @@ from redis.asyncio import Connection
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.tokens import Tokens
 from mufakat_server.services.base.api.errors import refused
-from tests.services.protocols.redis.test_differential import redis_server
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.services.protocols.redis.tools import Refused
 from tests.tiers import needs_redis
 

@@ -7,9 +7,8 @@ import pytest
 
 from mufakat_server.services.cache.replicated.commands import SetClocks
 from mufakat_server.services.protocols.redis.staging import due_fields
-from tests.helpers import eventually
 from tests.services.protocols.redis.tools import redis_cluster
-from tests.services.protocols.redis.wall_clock import NOW_MS, Clock
+from tests.services.protocols.redis.wall_clock import NOW_MS, Clock, sweep
 from tests.tiers import seeds
 
 #: Its checksum is the highest one, which a timed hash needs for its index.
@@ -28,13 +27,6 @@ async def due(client, other, clock):
     clock.now_ms += 9
     assert [await each("HGET", "h", "a") for each in (other, client)] == [b"1"] * 2
     clock.now_ms += 1
-
-
-async def sweep(redis):
-    """Runs one pulse at every node, and waits for the work that it starts."""
-    for replica in redis.cluster.log.nodes:
-        replica.pulse.run(0)
-    await eventually(lambda: not any(len(host.background) for host in redis.cluster.hosts.values()), within_s=20)
 
 
 def stored_count(redis, name="h"):

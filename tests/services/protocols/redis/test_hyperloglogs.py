@@ -10,7 +10,7 @@ from mufakat_server.services.protocols.redis.datatypes.hyperloglog import DENSE_
 from mufakat_server.services.protocols.redis.staging.changes import StagedChanges
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.protocols.redis.large_commands import names
-from tests.services.protocols.redis.test_differential import redis_server
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.tiers import needs_redis
 
 #: From Redis 7.4: the number of elements, their count, and the start of the value's SHA-1.

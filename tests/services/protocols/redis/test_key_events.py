@@ -11,8 +11,8 @@ from mufakat_server.services.protocols.redis.notifications.command_events import
 from mufakat_server.services.protocols.redis.table import COMMANDS
 from tests.services.log import Log
 from tests.services.protocols.redis.script_tools import set_limits
-from tests.services.protocols.redis.test_field_expiry import Clock, sweep
 from tests.services.protocols.redis.tools import redis_cluster
+from tests.services.protocols.redis.wall_clock import Clock, sweep
 
 SETTING = "notify-keyspace-events"
 

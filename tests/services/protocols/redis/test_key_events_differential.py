@@ -6,8 +6,9 @@ from random import Random
 
 import pytest
 
+from tests.services.protocols.redis.comparison import Comparison
 from tests.services.protocols.redis.random_commands import Generator
-from tests.services.protocols.redis.test_differential import Comparison, redis_server
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.tiers import REDIS_7_4, needs_redis, needs_redis_7_4, seeds
 
 pytestmark = pytest.mark.long

@@ -12,9 +12,10 @@ from mufakat_server.services.cache import layouts
 from mufakat_server.services.protocols.redis.staging import pacing
 from mufakat_server.services.protocols.redis.staging.changes import StagedChanges
 from mufakat_server.services.protocols.redis.table import COMMANDS
+from tests.services.protocols.redis.comparison import normalized
 from tests.services.protocols.redis.large_commands import SCENARIOS, names, scored
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.services.protocols.redis.script_tools import set_limits
-from tests.services.protocols.redis.test_differential import normalized, redis_server
 from tests.services.protocols.redis.tools import Refused
 from tests.tiers import needs_redis
 

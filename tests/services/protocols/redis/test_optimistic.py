@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.raft.errors import NoLeader, NoQuorum
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache.replicated.commands import ConditionalWrite, Delete, Put
-from tests.services.protocols.redis.test_batches import COUNT
+from tests.services.protocols.redis.script_tools import COUNT
 from tests.services.protocols.redis.tools import redis_cluster
 
 

@@ -8,8 +8,9 @@ import pytest
 
 from mufakat_server.services.cache.replicated.tables.scripts import digest_of
 from mufakat_server.services.protocols.redis.scripts import lua
+from tests.services.protocols.redis.comparison import typed
+from tests.services.protocols.redis.real_redis import redis_server
 from tests.services.protocols.redis.script_tools import set_limits
-from tests.services.protocols.redis.test_differential import redis_server, typed
 from tests.services.protocols.redis.tools import Refused
 from tests.tiers import needs_redis
 

@@ -6,8 +6,11 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
+from mufakat_server.services.protocols.redis.client_state.waiters import Waiters
 from mufakat_server.services.protocols.redis.listener import RedisListener
 from mufakat_server.services.protocols.redis.port import attach
+from tests.helpers import eventually
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Cluster, serving_cluster
 
@@ -124,3 +127,17 @@ async def redis_cluster(version: int = KNOWN) -> AsyncIterator[RedisCluster]:
             await found.close()
             for server in servers:
                 server.close()
+
+
+def count_blocked(redis):
+    return sum(len(host.parts[Waiters]) for host in redis.cluster.hosts.values())
+
+
+async def block(redis, node, *words):
+    """Returns a new client that is blocked in this command."""
+    client, before = await redis.connect(node), count_blocked(redis)
+    redis.cluster.log.advance(1)
+    client.writer.write(said(*words))
+    await eventually(lambda: count_blocked(redis) > before, within_s=10)
+    await redis.cluster.hosts[node].parts[SubscriptionTable].flush()
+    return client

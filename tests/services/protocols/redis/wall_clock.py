@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+from tests.helpers import eventually
+
 NOW_MS = 1_800_000_000_000
 
 
@@ -12,3 +14,10 @@ class Clock:
         self.now_ms = NOW_MS
         for host in hosts:
             host.environment = replace(host.environment, wall_us=lambda: 1000 * self.now_ms)
+
+
+async def sweep(redis):
+    """Runs one pulse at every node, and waits for the work that it starts."""
+    for replica in redis.cluster.log.nodes:
+        replica.pulse.run(0)
+    await eventually(lambda: not any(len(host.background) for host in redis.cluster.hosts.values()), within_s=20)

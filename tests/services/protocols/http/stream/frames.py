@@ -40,7 +40,7 @@ from mufakat_server.services.protocols.http.stream.frames import EVENT_STATUS, I
 from mufakat_server.services.queue.local.waiting import WaitLists
 from tests.declared_errors import BY_STREAM
 from tests.helpers import eventually, serving
-from tests.services.operations.test_maintenance import node_app, ready
+from tests.services.node_in_process import node_app, ready
 from tests.services.protocols.http.stream import generators
 
 #: Number of concurrent streams.

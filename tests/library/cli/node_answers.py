@@ -1,0 +1,28 @@
+"""Builds the responses of healthy and unhealthy nodes, for commands that inspect a cluster."""
+
+from typing import Any
+
+from mufakat_cli.site import NoResponse
+
+NODES = ("a", "b", "c")
+LOCAL = ("http://127.0.0.1:8000",)
+Answers = dict[str, dict[str, Any] | NoResponse]
+
+
+def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
+    """Returns the status of a healthy node."""
+    members = {"voters": voters, "learners": (), "connected": voters}
+    group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
+    fields = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
+    disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}
+    fields |= {"id": "a", "authentication": False}
+    return {**fields, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
+
+
+def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
+    return {"now": now, "groups": {"lock": {"elections": [{"term": each, "began_at": now} for each in range(count)]}}}
+
+
+AWAY = NoResponse("does not respond")
+LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
+DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"}}
