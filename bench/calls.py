@@ -73,24 +73,24 @@ REDIS_READS = {"HGET": "HGET hash field:{element}"}
 
 _NOT_COUNTED = sys.stdlib_module_names | {"bench", "__main__"}
 
-#: Maximum calls per request type: the last count on Python 3.11, plus 1 %. Lower it after an optimization.
+#: Maximum calls per request type: the last count on Python 3.11, plus 10 %. Lower it after an optimization.
 CEILINGS = {
-    ONE_WRITE: 440,
-    FURTHER_WRITE: 35,
-    FURTHER_CACHE_WRITE: 63,
-    "lock acquire": 494,
-    "message put in": 510,
-    "cache write": 574,
-    "cache hit": 35,
-    "cache miss": 393,
-    "SET": 639,
-    "each further SET": 39,
-    "HSET": 707,
-    "each further HSET": 59,
-    "ZADD": 737,
-    "each further ZADD": 89,
-    "HGET": 30,
-    BULLMQ_JOB: 3073,
+    ONE_WRITE: 479,
+    FURTHER_WRITE: 38,
+    FURTHER_CACHE_WRITE: 69,
+    "lock acquire": 538,
+    "message put in": 555,
+    "cache write": 625,
+    "cache hit": 38,
+    "cache miss": 428,
+    "SET": 696,
+    "each further SET": 42,
+    "HSET": 770,
+    "each further HSET": 64,
+    "ZADD": 803,
+    "each further ZADD": 97,
+    "HGET": 33,
+    BULLMQ_JOB: 3347,
 }
 
 

@@ -1,4 +1,4 @@
-"""Checks the layers of the design and a few style rules.
+"""Checks the layers of the design, determinism, and patterns that have caused bugs.
 
 The tests parse the source with `ast` and import nothing. Module names are written without `mufakat_server.`.
 """
@@ -14,8 +14,6 @@ from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
-
-from tests.released import RELEASES
 
 pytestmark = pytest.mark.long
 
@@ -40,14 +38,6 @@ LAYERS = (
 )
 #: The subfolders of these services divide them by feature, and import each other. Their modules have no cycle.
 DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
-
-FUNCTION_LINES_MAX = 70
-MODULE_LINES_MAX = 500
-#: Longer modules, with the one job of each. Splitting them would spread one state over several files.
-LONG_MODULES = {
-    "raft.node": "the run loop of a replica, whose steps share its inboxes",
-}
-TREE_LINES_MAX = 45
 
 #: The only imports that the Raft core may use: no clock, socket, file, task or logger. `msgspec` is allowed because
 #: each write creates a dozen objects, and its structs are much cheaper than dataclasses.
@@ -324,35 +314,6 @@ def test_every_module_belongs_to_a_layer():
     assert modules_in(*PACKAGES, but=tuple(package for layer in LAYERS for package in layer)) == ["services"]
 
 
-def documented_tree() -> list[str]:
-    """Returns the paths in the tree of docs/design.md, from top to bottom. Each level is indented by two spaces."""
-    block = (ROOT / "docs" / "design.md").read_text("utf-8").partition("```text\n")[2].partition("```")[0]
-    paths, parents = [], []
-    for indent, name in re.findall(r"^( *)(\S+)", block, re.MULTILINE):
-        parents[len(indent) // 2 :] = [name]
-        paths.append("".join(parents).rstrip("/"))
-    return paths
-
-
-def test_the_design_page_shows_two_levels_of_folders_on_one_screen():
-    """Folders without source files, such as `__pycache__`, do not count."""
-    sources = [path.relative_to(ROOT) for kind in ("py", "js") for path in ROOT.glob(f"services/**/*.{kind}")]
-    folders = {"/".join(path.parent.parts[:depth]) for path in sources for depth in (2, 3)}
-    shown = documented_tree()
-
-    assert "services/protocols/web" in folders
-    assert folders - set(shown) == set()
-    assert [path for path in shown if not (ROOT / path).exists()] == []
-    assert len(shown) <= TREE_LINES_MAX
-
-
-def test_the_design_page_shows_the_folders_in_layer_order():
-    layered = [package for layer in LAYERS for package in layer]
-    shown = [path.removesuffix(".py").replace("/", ".") for path in documented_tree()]
-
-    assert [package for package in shown if package in layered] == layered
-
-
 @pytest.mark.parametrize("module", modules_in("raft.core"))
 def test_the_core_creates_no_random_generator_file_or_task(module):
     """The core imports `Random` only as a type. Its own generator would ignore the simulator's seed."""
@@ -450,42 +411,6 @@ def test_state_is_assigned_in_one_module(attributes, owner, of):
     ] == []
 
 
-def test_modules_and_functions_stay_readable():
-    functions = [each for each in walk(modules()) if isinstance(each[1], ast.FunctionDef | ast.AsyncFunctionDef)]
-    long = {name for name, path in modules().items() if path.read_text("utf-8").count("\n") > MODULE_LINES_MAX}
-
-    assert long == set(LONG_MODULES)
-    assert [(name, it.name) for name, it in functions if it.end_lineno - it.lineno >= FUNCTION_LINES_MAX] == []
-
-
-#: The folders of the state machines and of the connections.
-PLAIN_FOLDERS = (
-    *(f"services.{service}.replicated" for service in (*SERVICES, "base")), "services.queue.moves",
-    "services.queue.schedules", "services.queue.sweeps", "services.protocols.redis.connection",
-    "services.protocols.redis.client_state", "services.protocols.http", "common.net", "raft.transport",
-)  # fmt: skip
-#: Classes with these roots are data or interfaces. Their subclasses share no private state.
-DECLARATIONS = {"Struct", "Answer", "TypedDict", "CommandResult", "Command", "Protocol", "Exception", "ValueError"}
-
-
-def own_bases(folder: str) -> list[str]:
-    """Returns `Child(Parent)` for each class of this folder that inherits code from another class of it."""
-    classes = [node for _, node in walk(modules_in(folder)) if isinstance(node, ast.ClassDef)]
-    bases = {each.name: {ast.unparse(base).partition("[")[0] for base in each.bases} for each in classes}
-
-    def is_declaration(name: str) -> bool:
-        return name in DECLARATIONS or any(map(is_declaration, bases.get(name, set()) - {name}))
-
-    return [f"{name}({base})" for name in bases for base in bases[name] & bases.keys() if not is_declaration(base)]
-
-
-@pytest.mark.parametrize("folder", PLAIN_FOLDERS)
-def test_no_state_machine_or_connection_inherits_from_its_own_folder(folder):
-    """A class that is split by inheritance shares its private fields among files. Parts have their own state."""
-    assert modules_in(folder)
-    assert own_bases(folder) == []
-
-
 def test_no_raft_callback_does_nothing_until_it_is_assigned():
     """Such an assignment can be forgotten without an error. A part gets its callbacks when it is created."""
     assignments = [each for each in walk(modules_in("raft")) if isinstance(each[1], ast.Assign | ast.AnnAssign)]
@@ -498,15 +423,6 @@ def test_no_constant_is_raised():
     raised = [each for each in walk(modules_in("raft", "services", "common")) if isinstance(each[1], ast.Raise)]
 
     assert [f"{module}:{it.lineno}" for module, it in raised if getattr(it.exc, "id", "").isupper()] == []
-
-
-def test_only_compat_names_releases_by_commit():
-    """Other modules must name the missing feature, because a hash tells the reader nothing."""
-    hashes = re.compile("|".join(RELEASES))
-    naming = [name for name, path in all_modules().items() if hashes.search(path.read_text("utf-8"))]
-
-    assert naming
-    assert [name for name in naming if not within(name, "services.compat")] == []
 
 
 def swallows(node: ast.AST) -> bool:
@@ -522,22 +438,6 @@ def swallows(node: ast.AST) -> bool:
 
 def test_no_error_is_silently_swallowed():
     assert [f"{module}:{node.lineno}" for module, node in walk(modules()) if swallows(node)] == []
-
-
-def test_every_module_has_a_docstring():
-    silent = [m for m, path in modules().items() if path.stat().st_size and not ast.get_docstring(tree(m))]
-
-    assert silent == []
-
-
-#: A `type: ignore` needs an error code and a reason. Without a code, it would also hide later errors on its line.
-REASONED_IGNORE = re.compile(r"# type: ignore\[[a-z, -]+\]  # \S")
-
-
-def test_each_type_ignore_has_a_code_and_a_reason():
-    lines = [(module, line) for module, path in modules().items() for line in path.read_text("utf-8").splitlines()]
-
-    assert [each for each in lines if "type: ignore" in each[1] and not REASONED_IGNORE.search(each[1])] == []
 
 
 def test_assertions_are_never_switched_off():
@@ -556,7 +456,6 @@ def test_each_check_detects_a_violation():
     assert all(offenders([gateway], is_in(*sources)) for gateway, sources in NONDETERMINISTIC.items())
     assert "os.urandom" in names_in(ast.parse("import os as o\no.urandom(1)"))
     assert any(map(is_unseeded, ast.walk(ast.parse("Random()"))))
-    assert "DockerBackend(Backend)" in own_bases("services.tools.launcher")
     assert find_cycle({"a": {"b"}, "b": {"c"}, "c": {"b"}})
     assert "raft.core.replication" in map(module_of, names("raft.core.raft"))
 

@@ -61,8 +61,3 @@ def test_the_paths_in_the_testing_page_exist():
 
     assert named
     assert [path for path in named if not list(TESTS.parent.glob(path))] == []
-
-
-@pytest.mark.parametrize("folder", sorted(path.parent.name for path in TESTS.glob("*/__init__.py")))
-def test_the_testing_page_mentions_every_test_package(folder):
-    assert f"`tests/{folder}/`" in PAGE

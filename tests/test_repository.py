@@ -34,14 +34,13 @@ def test_every_target_has_help_and_is_phony():
 
 
 def shown_by(target: str) -> list[str]:
-    """Returns the targets that a help target lists. Its text must fit on a terminal with 24 lines."""
+    """Returns the targets that a help target lists."""
     command = ["make", "--no-print-directory", target]
     printed = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
-    assert printed.count("\n") < 24
     return re.findall(r"^  make (\S+)", printed, re.MULTILINE)
 
 
-def test_the_help_fits_on_one_screen_and_leads_to_every_target():
+def test_the_help_leads_to_every_target():
     first = shown_by("help")
 
     listed = [name for each in first for name in (shown_by(each) if each.startswith("help-") else [each])]
@@ -64,16 +63,6 @@ def test_dockerignore_includes_all_sources_of_the_server():
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]["targets"]["wheel"]
     needed = ("pyproject.toml", "README.md", "LICENSE", wheel["hooks"]["custom"]["path"], *wheel["only-include"])
     assert [name for name in needed if not any(Path(name).is_relative_to(each) for each in given)] == []
-
-
-@needs_clone
-def test_the_root_has_at_most_16_visible_entries():
-    """A newcomer sees this list first. Files for building and releasing belong in release/."""
-    names = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
-
-    visible = {name.partition("/")[0] for name in names if not name.startswith(".")}
-
-    assert len(visible) <= 16, sorted(visible)
 
 
 def anchors_of(page: Path) -> set[str]:

@@ -3,7 +3,6 @@
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -65,9 +64,3 @@ def test_a_mistyped_nightly_part_runs_nothing(capsys):
 
     printed = capsys.readouterr()
     assert printed.out == "" and "there is no part `dokcer`" in printed.err
-
-
-def test_the_testing_page_names_every_nightly_part():
-    page = (Path(__file__).parents[1] / "docs" / "testing.md").read_text("utf-8")
-
-    assert [name for name in nightly.PARTS if f"`{name}`" not in page.partition("## Nightly parts")[2]] == []

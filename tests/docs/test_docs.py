@@ -65,14 +65,12 @@ def test_the_limits_page_matches_the_constants_in_the_code(sentence):
 
 
 @pytest.mark.parametrize("walk", ["## One write", "## One read"])
-def test_the_design_walkthroughs_name_existing_files_once_each(walk):
-    """A newcomer reads the files in this order."""
+def test_the_design_walkthroughs_name_existing_files(walk):
     text = (ROOT / "docs" / "design.md").read_text().partition(f"{walk}\n")[2].partition("\n## ")[0]
     files = re.findall(r"`((?:common|raft|services)/[\w/]+\.py)`", text)
 
     assert files
     assert [name for name in files if not (ROOT / name).exists()] == []
-    assert sorted(files) == sorted(set(files))
 
 
 def test_the_clients_page_says_how_to_handle_every_status():

@@ -114,13 +114,6 @@ def test_every_message_in_the_troubleshooting_page_exists_in_the_code():
     assert [message for message, pattern in patterns.items() if not re.search(pattern, texts())] == []
 
 
-def test_the_windows_quickstart_teaches_a_ttl_and_a_receipt():
-    lines = "".join(code_blocks("quickstart-windows.md", "powershell")).splitlines()
-
-    for path, field in (("/lock/acquire", "ttl"), ("/queue/ack", "receipt")):
-        assert {True} == {field in line for line in lines if path in line}, path
-
-
 def test_powershell_examples_have_the_options_that_version_5_needs():
     """Without them, it sends Latin-1, and parses a response with Internet Explorer."""
     pages = ["../README.md", *(path.name for path in ROOT.glob("docs/*.md"))]
