@@ -4,15 +4,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
-import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from bench.node import START_SECONDS_MAX, Node
 from bench.users import Address
 
-READY_WITHIN_S = 60
 #: The `mufakat` executable of the current virtual environment.
 MUFAKAT = Path(sys.executable).with_name("mufakat")
 
@@ -45,7 +43,12 @@ class Nodes:
         self._mufakat = mufakat
         self._redis_ports = redis_ports
         self._environ = environ
-        self.processes: list[subprocess.Popen[bytes] | None] = [None] * len(addresses)
+        self._nodes: dict[int, Node] = {}
+
+    @property
+    def processes(self) -> list[subprocess.Popen[bytes] | None]:
+        """The process of each node, or None after `kill`."""
+        return [node and node.process for node in map(self._nodes.get, range(len(self.ids)))]
 
     @contextmanager
     def running(self) -> Iterator["Nodes"]:
@@ -75,44 +78,24 @@ class Nodes:
         }
         if self._redis_ports:
             environ["MUFAKAT_REDIS_PORT"] = str(self._redis_ports[number])
-        with open(self.home / f"{id}.log", "ab") as log:
-            self.processes[number] = subprocess.Popen(
-                [*self._prefixes[number], str(self._mufakat), "serve"], env=environ, stdout=log, stderr=log
-            )
+        command = (*self._prefixes[number], str(self._mufakat))
+        self._nodes[number] = Node(command, self.addresses[number], environ, self.home / f"{id}.log")
 
     def start_all(self) -> None:
         for number in range(len(self.ids)):
             self.start(number)
 
-    def wait_ready(self, numbers: Sequence[int] | None = None, seconds_max: float = READY_WITHIN_S) -> None:
-        """Waits until the given nodes (default: all) are ready. Raises TimeoutError."""
-        give_up = time.monotonic() + seconds_max
+    def wait_ready(self, numbers: Sequence[int] | None = None, seconds_max: float = START_SECONDS_MAX) -> None:
+        """Waits until the given nodes (default: all) are ready. Raises like `Node.wait_ready`."""
         for number in range(len(self.ids)) if numbers is None else numbers:
-            while not self._is_ready(number):
-                if time.monotonic() > give_up:
-                    raise TimeoutError(f"{self.ids[number]} is not ready; see {self.home}")
-                time.sleep(0.05)
-
-    def _is_ready(self, number: int) -> bool:
-        host, port = self.addresses[number]
-        try:
-            with urllib.request.urlopen(f"http://{host}:{port}/readyz", timeout=1) as answer:
-                return bool(answer.status == 200)
-        except OSError:
-            return False
+            self._nodes[number].wait_ready(seconds_max)
 
     def signal(self, number: int, sent: signal.Signals) -> None:
-        process = self.processes[number]
-        assert process is not None
-        process.send_signal(sent)
+        self._nodes[number].process.send_signal(sent)
 
     def kill(self, number: int) -> None:
-        """Sends SIGKILL and waits for the process to exit."""
-        process = self.processes[number]
-        if process is not None:
-            process.kill()
-            process.wait()
-            self.processes[number] = None
+        if node := self._nodes.pop(number, None):
+            node.kill()
 
     def stop_all(self) -> None:
         for number in range(len(self.ids)):

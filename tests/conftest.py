@@ -12,6 +12,8 @@ from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, settings
 
 from mufakat_server.common.system.runtime import GARBAGE_THRESHOLDS
+from mufakat_server.services.tools.launcher.backends import local
+from tests.cluster import forks
 from tests.cluster.tools import WORKER_VARIABLE
 from tests.declared_errors import watch_errors
 
@@ -63,6 +65,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def _without_pytest_options() -> None:
     """Some tests start pytest on a user's project, which does not know the options of this suite."""
     os.environ.pop("PYTEST_ADDOPTS", None)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _forked_nodes() -> None:
+    local.spawn = forks.spawn
 
 
 @pytest.fixture(autouse=True)

@@ -1,11 +1,11 @@
 """Runs nodes with `mufakat serve` and only environment variables, as containers and servers do."""
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
 
-from tests.cluster.tools import COMMAND, NO_PUBLIC_CAS, START_SECONDS_MAX, ask, free_node_port, is_ready, wait_until
+from bench.node import START_SECONDS_MAX, Node
+from tests.cluster.tools import COMMAND, ask, free_node_port, node_environ, start_node, wait_until
 
 ADMIN = "a-token-of-the-admin-0123"
 HEADERS = {"Authorization": f"Bearer {ADMIN}"}
@@ -18,19 +18,19 @@ class Servers:
         self.folder, self.settings = folder, settings
         first = free_node_port()
         self.ports = {f"n{number}": first + number - 1 for number in range(1, 6)}
-        self.processes: dict[str, subprocess.Popen] = {}
+        self.nodes: dict[str, Node] = {}
 
     def __enter__(self) -> "Servers":
         return self
 
     def __exit__(self, *_) -> None:
-        self.kill(*self.processes)
+        self.kill(*self.nodes)
 
     def listed(self, *ids: str) -> str:
         return ",".join(f"{id}=127.0.0.1:{self.ports[id]}" for id in ids)
 
-    def environ(self, id: str) -> dict[str, str]:
-        settings = {
+    def _settings_of(self, id: str) -> dict[str, str]:
+        return {
             "node_id": id,
             "cluster": self.listed("n1", "n2", "n3"),
             "join_as": f"127.0.0.1:{self.ports[id]}",
@@ -41,25 +41,23 @@ class Servers:
             "home": str(self.folder / "no-home"),
             **self.settings,
         }
-        variables = {f"MUFAKAT_{name.upper()}": text for name, text in settings.items()}
-        return {"PATH": os.environ["PATH"], **NO_PUBLIC_CAS, **variables}
 
     def start(self, *ids: str, command: tuple[str, ...] = COMMAND) -> None:
         for id in ids:
-            self.processes[id] = subprocess.Popen([*command, "serve"], env=self.environ(id))
+            self.nodes[id] = start_node(self.ports[id], command=command, **self._settings_of(id))
 
     def kill(self, *ids: str) -> None:
-        for process in [self.processes.pop(id) for id in ids]:
-            process.kill()
-            process.wait()
+        for id in ids:
+            self.nodes.pop(id).kill()
 
     def wipe(self, *ids: str) -> None:
-        self.kill(*(id for id in ids if id in self.processes))
+        self.kill(*(id for id in ids if id in self.nodes))
         for id in ids:
             shutil.rmtree(self.folder / id)
 
     def wait_ready(self, *ids: str) -> None:
-        wait_until(lambda: all(is_ready(self.ports[id]) for id in ids), timeout_seconds=START_SECONDS_MAX)
+        for id in ids:
+            self.nodes[id].wait_ready()
 
     def wait_logs(self, id: str, text: str) -> None:
         log = self.folder / f"{id}.log"
@@ -72,8 +70,8 @@ class Servers:
 
     def run(self, id: str, *words, code: int = 0, input: bytes | None = None):
         """Runs a command with the environment of a node. Returns its output, and after a failure its errors."""
-        command = [*COMMAND, *map(str, words)]
-        done = subprocess.run(command, env=self.environ(id), input=input, capture_output=True, timeout=180)
+        command, environ = [*COMMAND, *map(str, words)], node_environ(**self._settings_of(id))
+        done = subprocess.run(command, env=environ, input=input, capture_output=True, timeout=180)
         assert done.returncode == code, done.stderr.decode()
         is_backup = words == ("backup", "-")
         return done.stdout if is_backup else (done.stderr if code else done.stdout).decode()

@@ -8,7 +8,8 @@ from threading import Thread
 
 import pytest
 
-from tests.cluster.tools import COMMAND, GROUPS, START_SECONDS_MAX, Cluster, ask, call, running_cluster, wait_until
+from bench.node import START_SECONDS_MAX
+from tests.cluster.tools import COMMAND, GROUPS, Cluster, ask, call, running_cluster, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 

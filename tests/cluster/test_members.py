@@ -1,8 +1,6 @@
 """Tests membership changes and lost disks on real nodes, through the CLI and over HTTP."""
 
-import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -16,7 +14,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, st
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, cluster_view_of
-from tests.cluster.tools import COMMAND, GROUPS, Cluster, ask, call, mufakat, reasons, wait_until
+from tests.cluster.tools import GROUPS, Cluster, ask, call, mufakat, reasons, start_node, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -48,20 +46,14 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
     """Runs a fourth node in the way an operator would: `mufakat serve` with MUFAKAT_JOIN."""
     home = cluster.surroundings.home
     nodes = {node.id: node.client_port for node in cluster.backend.topology.nodes} | {"node4": port}
-    environ = {
-        "PATH": os.environ["PATH"],
-        "MUFAKAT_NODE_ID": "node4",
-        "MUFAKAT_JOIN": "true",
-        "MUFAKAT_CLUSTER": ",".join(f"{id}=127.0.0.1:{number}" for id, number in nodes.items()),
-        "MUFAKAT_CLUSTER_SECRET": home.cluster_secret({}),
-        "MUFAKAT_DATA_DIR": str(home.root / "node4"),
-    }
-    with subprocess.Popen([*COMMAND, "serve"], env=environ, stderr=subprocess.DEVNULL) as process:
-        try:
-            wait_until(lambda: ask_once(("127.0.0.1", port), "/livez")[0] == 200)
-            yield
-        finally:
-            process.kill()
+    listed = ",".join(f"{id}=127.0.0.1:{number}" for id, number in nodes.items())
+    secret, folder = home.cluster_secret({}), home.root / "node4"
+    node = start_node(port, node_id="node4", join="true", cluster=listed, cluster_secret=secret, data_dir=folder)
+    try:
+        wait_until(lambda: ask_once(("127.0.0.1", port), "/livez")[0] == 200)
+        yield
+    finally:
+        node.kill()
 
 
 @pytest.mark.long

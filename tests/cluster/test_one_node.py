@@ -8,6 +8,7 @@ import socket
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -15,7 +16,10 @@ from urllib.request import urlopen
 import pytest
 from redis import Redis
 
-from tests.cluster.tools import COMMAND, call, free_node_port, free_port, is_ready, reasons, wait_until
+from bench.node import Node
+from mufakat_server.common.settings.config import PEER_PORT_OFFSET
+from tests.cluster import forks
+from tests.cluster.tools import COMMAND, call, free_node_port, free_port, reasons, start_node, wait_until
 
 resource = pytest.importorskip("resource")
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -25,47 +29,27 @@ SECRET = "only for these tests"
 FEW_DESCRIPTORS = 150
 
 
-class Node:
-    """The process of a single-node cluster that also has a peer port. `with` waits until the node is ready."""
+def start(folder: Path, prepare: Callable[[], object] | None = None, *, port: int = 0, **settings: str) -> Node:
+    """Starts a single node that also has a peer port. Its process calls `prepare` first."""
+    # If the host pauses, even a single node steps down. Let requests wait for the next election.
+    waits = {"leader_wait_ms": "20000", "request_timeout_ms": "20000"}
+    return start_node(
+        port or free_node_port(),
+        log=folder / "node.log",
+        popen=partial(subprocess.Popen, preexec_fn=prepare) if prepare else forks.popen,
+        cluster_secret=SECRET,
+        data_dir=folder / "data",
+        log_format="json",
+        **waits | settings,
+    )
 
-    def __init__(
-        self, folder: Path, prepare: Callable[[], object] | None = None, *, port: int = 0, **settings: str
-    ) -> None:
-        self.port = port or free_node_port()
-        self.peer_port = self.port + 10_000
-        self.log = folder / "node.log"
-        environ = {
-            "PATH": os.environ["PATH"],
-            "MUFAKAT_CLUSTER": f"node1=127.0.0.1:{self.port}",
-            "MUFAKAT_CLUSTER_SECRET": SECRET,
-            "MUFAKAT_DATA_DIR": str(folder / "data"),
-            "MUFAKAT_LOG_FORMAT": "json",
-            # If the host pauses, even a single node steps down. Let requests wait for the next election.
-            "MUFAKAT_LEADER_WAIT_MS": "20000",
-            "MUFAKAT_REQUEST_TIMEOUT_MS": "20000",
-            **{f"MUFAKAT_{name.upper()}": value for name, value in settings.items()},
-        }
-        with self.log.open("wb") as stderr:
-            self.process = subprocess.Popen([*COMMAND, "serve"], env=environ, stderr=stderr, preexec_fn=prepare)
 
-    def __enter__(self) -> "Node":
-        try:
-            wait_until(lambda: self.process.poll() is not None or is_ready(self.port), timeout_seconds=60)
-            assert self.process.poll() is None, self.log.read_text()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
+def connect(node: Node) -> socket.socket:
+    return socket.create_connection((node.host, node.port), timeout=10)
 
-    def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
 
-    def connect(self) -> socket.socket:
-        return socket.create_connection(("127.0.0.1", self.port), timeout=10)
-
-    def events(self) -> list[dict[str, Any]]:
-        return [json.loads(line) for line in self.log.read_text().splitlines()]
+def events_of(node: Node) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in node.log.read_text().splitlines()]
 
 
 def exchange(port: int, sent: bytes) -> tuple[str, dict[str, str], Any]:
@@ -83,15 +67,15 @@ def test_ports_use_our_listener_with_the_configured_limits(tmp_path):
     """This covers the client port and the peer port. tests/common/test_listener.py tests the listener itself."""
     limits = {"connections_max": "3", "header_timeout_ms": "2000", "body_timeout_ms": "400"}
     lock = b"POST /lock/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
-    with Node(tmp_path, **limits) as node, ExitStack() as connections:
-        for port in (node.port, node.peer_port):
+    with start(tmp_path, **limits) as node, ExitStack() as connections:
+        for port in (node.port, node.port + PEER_PORT_OFFSET):
             first, headers, answer = exchange(port, b"GET /livez HTTP/1.1\r\n\r\n")
             assert (first, answer["ok"], bool(answer["reason"])) == ("HTTP/1.1 400", False, True)
             assert headers["Content-Type"] == "application/json; charset=utf-8"
-        assert not any("exception" in event for event in node.events())
+        assert not any("exception" in event for event in events_of(node))
         first, _, answer = exchange(node.port, lock + b'Content-Length: 900\r\n\r\n{"key": ')
         assert (first, answer["reason"]) == ("HTTP/1.1 408", "too_slow")
-        silent = [connections.enter_context(node.connect()) for _ in range(3)]
+        silent = [connections.enter_context(connect(node)) for _ in range(3)]
         first, _, answer = exchange(node.port, lock + b"Content-Length: 0\r\n\r\n")
         assert (first, answer["reason"]) == ("HTTP/1.1 429", "overloaded")
         assert [connection.recv(1) for connection in silent] == [b""] * 3
@@ -104,12 +88,12 @@ def test_ports_use_our_listener_with_the_configured_limits(tmp_path):
 def test_node_stores_its_cluster_id_and_refuses_to_start_with_another(tmp_path):
     port = free_node_port()
     for settings in ({"cluster_id": "c-1"}, {}):
-        with Node(tmp_path, port=port, **settings) as node:
+        with start(tmp_path, port=port, **settings) as node:
             status, health = call(node.port, "/status")[1], call(node.port, "/health")[1]
         assert (status["cluster"], health["cluster"]) == ("c-1", "c-1")
         assert status["data_dir"] == str(tmp_path / "data")
 
-    node = Node(tmp_path, cluster_id="c-2")
+    node = start(tmp_path, cluster_id="c-2")
     assert node.process.wait(timeout=30) == 1
     log = node.log.read_text()
     assert "belongs to cluster c-1, but MUFAKAT_CLUSTER_ID is c-2" in log
@@ -120,13 +104,13 @@ def test_node_stores_its_cluster_id_and_refuses_to_start_with_another(tmp_path):
 def test_sighup_reopens_the_log_file(tmp_path):
     """`logrotate` renames the file and then sends SIGHUP."""
     log, renamed = tmp_path / "log", tmp_path / "renamed"
-    with Node(tmp_path, log_file=str(log)) as node:
+    with start(tmp_path, log_file=str(log)) as node:
         log.rename(renamed)
         node.process.send_signal(signal.SIGHUP)
         wait_until(lambda: log.exists() and "log file reopened" in log.read_text())
         before = renamed.read_text()
 
-        node.process.terminate()
+        node.process.send_signal(signal.SIGTERM)
 
         assert node.process.wait(timeout=30) == 0
         assert ("stopping" in log.read_text(), renamed.read_text()) == (True, before)
@@ -134,7 +118,7 @@ def test_sighup_reopens_the_log_file(tmp_path):
 
 def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
     ours, its = os.openpty()
-    with Node(tmp_path, lambda: os.dup2(its, 0)) as node:
+    with start(tmp_path, lambda: os.dup2(its, 0)) as node:
         os.close(its)
         node.process.send_signal(signal.SIGHUP)
         wait_until(lambda: "log file reopened" in node.log.read_text())
@@ -174,18 +158,18 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
     The node must reject extra clients, log the reason, and still respond to health checks.
     """
     few = (FEW_DESCRIPTORS, FEW_DESCRIPTORS)
-    node = Node(tmp_path, lambda: resource.setrlimit(resource.RLIMIT_NOFILE, few), wal_segment_bytes="65536")
+    node = start(tmp_path, lambda: resource.setrlimit(resource.RLIMIT_NOFILE, few), wal_segment_bytes="65536")
     writer = http.client.HTTPConnection("127.0.0.1", node.port, timeout=30)
     with node, closing(writer), ExitStack() as connections:
         assert put(writer, "key", "x") == 200
-        silent = [connections.enter_context(node.connect()) for _ in range(2 * FEW_DESCRIPTORS)]
+        silent = [connections.enter_context(connect(node)) for _ in range(2 * FEW_DESCRIPTORS)]
         wait_until(lambda: sum(map(has_spoken, silent)) > FEW_DESCRIPTORS)
 
         # Every few writes need a new log segment.
         written = [put(writer, f"key{number}", "x" * 20_000) for number in range(20)]
         status, _ = call(node.port, "/livez")
         descriptors = len(os.listdir(f"/proc/{node.process.pid}/fd"))
-        text = "\n".join(event["event"] for event in node.events())
+        text = "\n".join(event["event"] for event in events_of(node))
 
         assert written == [200] * 20
         assert status == 200
@@ -197,11 +181,11 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
 
 
 def test_node_with_a_changed_id_names_the_id_of_its_data(tmp_path):
-    with Node(tmp_path) as node:
+    with start(tmp_path) as node:
         port = node.port
     waits = {"leader_wait_ms": "0", "request_timeout_ms": "1000"}
 
-    renamed = Node(tmp_path, port=port, node_id="first", cluster=f"first=127.0.0.1:{port}", **waits)
+    renamed = start(tmp_path, port=port, node_id="first", cluster=f"first=127.0.0.1:{port}", **waits)
     try:
         expected = "its data belongs to node1, but this node is first; correct MUFAKAT_NODE_ID"
         wait_until(lambda: expected in renamed.log.read_text(), timeout_seconds=60)
@@ -209,7 +193,7 @@ def test_node_with_a_changed_id_names_the_id_of_its_data(tmp_path):
         doctor = subprocess.run([*COMMAND, "doctor", "--node", f"http://127.0.0.1:{port}"], capture_output=True)
         assert expected in doctor.stdout.decode(), doctor.stdout
     finally:
-        renamed.__exit__()
+        renamed.kill()
 
 
 def test_sentinel_names_the_container_to_a_client_inside_its_network(tmp_path):
@@ -217,7 +201,7 @@ def test_sentinel_names_the_container_to_a_client_inside_its_network(tmp_path):
     port, redis_port = free_node_port(), free_port()
     sites = {"site_internal": f"cache=127.0.0.1:{port}", "redis_site": "node1=192.0.2.5:7000"}
 
-    with Node(tmp_path, port=port, redis_port=str(redis_port), **sites), Redis(port=redis_port) as client:
+    with start(tmp_path, port=port, redis_port=str(redis_port), **sites), Redis(port=redis_port) as client:
         master = client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mufakat")
 
     assert master == [b"127.0.0.1", b"%d" % redis_port]

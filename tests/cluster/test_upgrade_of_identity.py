@@ -5,11 +5,10 @@
 
 import pytest
 
-from bench.checkout import code_path
 from mufakat_server.raft.storage.reading import read_directory
 from tests.cluster.servers import Servers
 from tests.cluster.tools import COMMAND, is_ready, wait_until
-from tests.released.checkout import check_out
+from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 nightly = pytest.mark.nightly
@@ -22,7 +21,7 @@ NODES = ("n1", "n2", "n3")
 def commands(tmp_path_factory):
     """The `mufakat` commands of 0.2.0 and of this code."""
     check_out(RELEASE, code := tmp_path_factory.mktemp("release") / "code")
-    return {"old": ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(code)}", *COMMAND), "new": COMMAND}
+    return {"old": command_of(code), "new": COMMAND}
 
 
 @pytest.fixture
@@ -84,7 +83,7 @@ def check_one_group(servers, sent):
     assert [payloads(servers, id) for id in NODES] == [sent] * 3
 
     servers.kill(wait_until(lambda: status(servers, "n1")["leader"]))
-    one, other = servers.processes
+    one, other = servers.nodes
     send(servers, one, "last")
     assert payloads(servers, other) == [*sent, "last"]
 
@@ -113,7 +112,7 @@ def test_a_survivor_without_an_identity_keeps_its_data_when_it_meets_a_new_group
     before = read_directory(servers.folder / "n1" / "queue")
     # Only a leader of a later term could replace the survivor's entries. Each restart begins a new term.
     for _ in range(before.hard_state.term + 1):
-        servers.kill(*servers.processes)
+        servers.kill(*servers.nodes)
         servers.start("n2", "n3")
         servers.wait_ready("n2", "n3")
         send(servers, "n2", "other")

@@ -4,11 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from bench.checkout import code_path
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import COMMAND, NODES, ask, call, replicas_agree, running_cluster, wait_until
-from tests.released.checkout import check_out
+from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -30,7 +29,7 @@ def text(number):
 def test_neither_a_rolling_upgrade_nor_its_rollback_loses_a_payload(tmp_path, release):
     check_out(release, released_code := tmp_path / "old")
     settings = [f"{name}={value}" for name, value in SETTINGS.items()]
-    old_command = ("env", *settings, "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(released_code)}", *COMMAND, "serve")
+    old_command = ("env", *settings, *command_of(released_code), "serve")
     sent, had_files = [], RELEASES[release] >= PAYLOAD_FILES_VERSION
 
     def send(node_id):

@@ -11,7 +11,6 @@ import os
 import random
 import signal
 import socket
-import subprocess
 import sys
 import time
 import uuid
@@ -23,8 +22,10 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
+from bench.node import Node
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.backends.backend import Backend
+from mufakat_server.services.tools.launcher.backends.local import SERVE_COMMAND
 from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, up
@@ -33,6 +34,8 @@ from mufakat_server.services.tools.launcher.inspection.cluster_view import clust
 from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from mufakat_server.services.tools.launcher.processes import holder, is_port_free, kill_all
 from mufakat_server.services.tools.launcher.redis_ports import redis_port
+from tests.cluster import forks
+from tests.cluster.forks import NO_PUBLIC_CAS
 from tests.helpers import WITHIN_SECONDS
 
 ROOT = Path(__file__).parents[2]
@@ -41,12 +44,9 @@ GROUPS = ("lock", "queue", "cache")
 NODES = ("node1", "node2", "node3")
 
 #: The `mufakat` command of this clone.
-COMMAND = (sys.executable, "-m", "mufakat_server.services.cli")
+COMMAND = SERVE_COMMAND[:-1]
 #: The command that starts a stub node.
 STUB = (sys.executable, str(Path(__file__).with_name("stub_node.py")))
-
-#: Test nodes need no public certificates. aiohttp would load them on import, which is a tenth of a node's start.
-NO_PUBLIC_CAS = {"SSL_CERT_FILE": os.devnull}
 
 #: Keeps the ports of test clusters below the range of ephemeral ports.
 PORT_OFFSET_MAX = 14_000
@@ -55,9 +55,6 @@ WORKER_VARIABLE = "PYTEST_XDIST_WORKER"
 
 #: Time limit for retries. An election takes one or two seconds, and a slow host may need several elections.
 ASK_SECONDS_MAX = 20.0
-
-#: Time limit for the start of a node. It is generous, because tests may run at low priority on a busy host.
-START_SECONDS_MAX = 120
 
 #: Pause between retries.
 ASK_AGAIN_SECONDS = 0.05
@@ -192,18 +189,23 @@ def running_cluster(
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
 
 
+def node_environ(**settings: object) -> dict[str, str]:
+    """Returns an environment with these settings, and without those of the user."""
+    variables = {f"MUFAKAT_{name.upper()}": str(value) for name, value in settings.items()}
+    return {"PATH": os.environ["PATH"], **NO_PUBLIC_CAS, **variables}
+
+
+def start_node(port: int, *, command=COMMAND, log: Path | None = None, popen=forks.popen, **settings: object) -> Node:
+    """Starts a node without the launcher. By default, it is the only node of its cluster."""
+    environ = node_environ(**{"cluster": f"node1=127.0.0.1:{port}", **settings})
+    return Node(command, ("127.0.0.1", port), environ, log, popen)
+
+
 @contextmanager
 def single_node(folder: Path, **settings: str) -> Iterator[int]:
     """Runs one node with all services, which needs far less CPU time than a cluster. Yields its client port."""
-    port = free_node_port()
-    given = {"cluster": f"node1=127.0.0.1:{port}", "data_dir": str(folder), "log_level": "error", **settings}
-    environ = {"PATH": os.environ["PATH"], **{f"MUFAKAT_{name.upper()}": text for name, text in given.items()}}
-    with subprocess.Popen([*COMMAND, "serve"], env=environ | NO_PUBLIC_CAS, cwd=ROOT) as process:
-        try:
-            wait_until(lambda: is_ready(port), timeout_seconds=START_SECONDS_MAX, what="the node is ready")
-            yield port
-        finally:
-            process.kill()
+    with start_node(free_node_port(), data_dir=folder, log_level="error", **settings) as node:
+        yield node.port
 
 
 def patched_cluster(folder: Path, module: str) -> AbstractContextManager[Cluster]:

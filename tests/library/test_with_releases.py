@@ -7,11 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.checkout import code_path
-from tests.cluster.tools import COMMAND, call, free_node_port, is_ready, wait_until
-from tests.library.adapters import Process
+from tests.cluster.tools import call, free_node_port, start_node
 from tests.released import NEWEST, since
-from tests.released.checkout import check_out
+from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -66,15 +64,7 @@ def test_released_library_works_with_new_nodes(release, node, tmp_path):
 def test_new_library_works_with_released_nodes(release, tmp_path):
     check_out(release, old := tmp_path / "old")
     port = free_node_port()
-    environ = {
-        "PYTHONPATH": code_path(old),
-        "MUFAKAT_NODE_ID": "node1",
-        "MUFAKAT_CLUSTER": f"node1=127.0.0.1:{port}",
-        "MUFAKAT_DATA_DIR": str(tmp_path / "data"),
-    }
-    command = COMMAND if (old / "mufakat_server").exists() else ("python", "-m", "services.cli")
-    with Process(old, *command, "serve", environ=environ):
-        wait_until(lambda: is_ready(port))
+    with start_node(port, command=command_of(old), node_id="node1", data_dir=tmp_path / "data"):
         # This shows that the node runs the checkout. The route exists from 0.2.0 on.
         assert (call(port, "/cache/renew", {})[0] == 404) == (release in since("a6f0564", through="8ce8e026"))
 

@@ -1,9 +1,12 @@
 """Gives tests the code of a release, from the history of the repository."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+
+from bench.checkout import code_path
 
 ROOT = Path(__file__).parents[2]
 
@@ -15,3 +18,9 @@ def check_out(release: str, folder: Path, *only: Path) -> None:
         pytest.skip(f"this clone does not have the commit {release}")
     folder.mkdir()
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
+
+
+def command_of(checkout: Path) -> tuple[str, ...]:
+    """Returns a `mufakat` command that runs the code of this checkout. Early releases lack `mufakat_server`."""
+    module = "mufakat_server.services.cli" if (checkout / "mufakat_server").exists() else "services.cli"
+    return ("env", f"PYTHONPATH={code_path(checkout)}", sys.executable, "-P", "-m", module)

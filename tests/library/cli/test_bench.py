@@ -15,27 +15,18 @@ from aiohttp import ClientSession, hdrs, web
 from click.testing import CliRunner
 
 import mufakat
-from bench.checkout import code_path
+from bench.node import START_SECONDS_MAX
 from mufakat_cli.bench import run
 from mufakat_cli.bench.workloads import queues, workload
 from mufakat_cli.bench.workloads.workload import Plan
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.errors import CommandFailed
-from tests.cluster.tools import (
-    COMMAND,
-    START_SECONDS_MAX,
-    ask,
-    free_node_port,
-    is_ready,
-    single_node,
-    wait_raised,
-    wait_until,
-)
+from tests.cluster.tools import ask, free_node_port, single_node, start_node, wait_raised, wait_until
 from tests.helpers import serving
-from tests.library.adapters import MUFAKAT, Process
+from tests.library.adapters import MUFAKAT
 from tests.released import since
-from tests.released.checkout import check_out
+from tests.released.checkout import check_out, command_of
 
 TOKENS = "admin:admin-token,reader:reader-token,client:client-token,client name=team prefix=team: token=team-token"
 ADMIN = {"Authorization": "Bearer admin-token"}
@@ -372,15 +363,7 @@ async def test_a_cache_with_an_unknown_usage_is_not_loaded(faulty, port):
 def test_released_nodes_can_be_loaded(release, tmp_path: Path):
     check_out(release, old := tmp_path / "old")
     port = free_node_port()
-    environ = {
-        "PYTHONPATH": code_path(old),
-        "MUFAKAT_NODE_ID": "node1",
-        "MUFAKAT_CLUSTER": f"node1=127.0.0.1:{port}",
-        "MUFAKAT_DATA_DIR": str(tmp_path / "data"),
-    }
-    command = COMMAND if (old / "mufakat_server").exists() else ("python", "-m", "services.cli")
-    with Process(old, *command, "serve", environ=environ):
-        wait_until(lambda: is_ready(port), timeout_seconds=START_SECONDS_MAX)
+    with start_node(port, command=command_of(old), node_id="node1", data_dir=tmp_path / "data"):
         # The oldest release does not show how full its cache is, and cannot delete a queue.
         services = ("lock", "queue") if release == "fc3f489" else ("lock", "queue", "cache")
 

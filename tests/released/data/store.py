@@ -13,7 +13,6 @@ import io
 import json
 import os
 import socket
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -26,6 +25,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from tests.cluster.tools import start_node
+from tests.released.checkout import command_of
 from tests.released.data.logs.cache_version_9 import key_tag
 from tests.released.data.redis_data import READS, VERSION_9_WRITES, WRITES, replies
 from tests.services.protocols.redis.tools import RedisClient
@@ -68,42 +69,29 @@ class Cluster:
     def __init__(self, checkout: Path, folder: Path, snapshot_entries: str) -> None:
         cluster = ",".join(f"{node}=127.0.0.1:{PORT + number}" for number, node in enumerate(NODES))
         self._nodes = [
-            subprocess.Popen(
-                [sys.executable, "-m", "services.cli", "serve"],
-                cwd=checkout,
-                env={
-                    **os.environ,
-                    "PYTHONPATH": f"{checkout / 'clients' / 'python'}{os.pathsep}{checkout}",
-                    "PYTHONDONTWRITEBYTECODE": "1",
-                    "MUFAKAT_CLUSTER": cluster,
-                    "MUFAKAT_CLUSTER_SECRET": "0123456789abcdef0",
-                    "MUFAKAT_NODE_ID": node,
-                    "MUFAKAT_DATA_DIR": str(folder / node),
-                    "MUFAKAT_SNAPSHOT_ENTRIES": snapshot_entries,
-                    "MUFAKAT_REDIS_PORT": str(REDIS_PORT + number),
-                    "MUFAKAT_LISTEN_HOST": "127.0.0.1",
-                },
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
+            start_node(
+                PORT + number,
+                command=command_of(checkout.resolve()),
+                log=Path(os.devnull),
+                cluster=cluster,
+                cluster_secret="0123456789abcdef0",
+                node_id=node,
+                data_dir=folder / node,
+                snapshot_entries=snapshot_entries,
+                redis_port=REDIS_PORT + number,
+                listen_host="127.0.0.1",
             )
             for number, node in enumerate(NODES)
         ]
-        for node in NODES:
-            while not self._is_ready(node):
-                time.sleep(0.1)
-
-    def _is_ready(self, node: str) -> bool:
-        try:
-            return ask(node, "/readyz")[0] == 200
-        except OSError:
-            return False
+        for node in self._nodes:
+            node.wait_ready()
 
     def kill(self) -> None:
         """Kills all nodes at once, so that no node shuts down gracefully."""
         for node in self._nodes:
-            node.kill()
+            node.process.kill()
         for node in self._nodes:
-            node.wait()
+            node.process.wait()
 
 
 class Filling:
