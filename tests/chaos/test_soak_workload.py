@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.chaos.soak.workload import BACKLOG_SLACK, BATCH, Workload
+from tests.chaos.workload import BACKLOG_SLACK, BATCH, Workload
 
 pytestmark = pytest.mark.long
 

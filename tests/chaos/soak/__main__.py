@@ -16,7 +16,7 @@ from tests.chaos.faults import Faults, faulty_nodes
 from tests.chaos.soak import chart
 from tests.chaos.soak.resources import FULL_SECONDS, Verdict
 from tests.chaos.soak.run import SAMPLE_SECONDS, Soak
-from tests.chaos.soak.workload import CLIENTS
+from tests.chaos.workload import CLIENTS
 
 FIRST_PORT = 13_340
 REDIS_PORTS = (13_350, 13_351, 13_352)

@@ -10,11 +10,11 @@ import mufakat
 from bench.nodes import Nodes
 from bench.users import Address
 from tests.chaos.faults import Faults
+from tests.chaos.protocols import Library, Redis
 from tests.chaos.soak import resources
-from tests.chaos.soak.clients import Library, Redis
 from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample, Verdict
 from tests.chaos.soak.schedule import SURVIVOR, Schedule, ask
-from tests.chaos.soak.workload import CLIENTS, Workload
+from tests.chaos.workload import CLIENTS, Workload
 
 SAMPLE_SECONDS = 5
 #: A shorter run has shorter intervals, so that it still meets each fault.

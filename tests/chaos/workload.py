@@ -13,10 +13,9 @@ from typing import Any
 import mufakat
 from bench.users import Address
 from tests.chaos.checkers import Calls, Counters, Holds, Messages
-from tests.chaos.soak import clients
-from tests.chaos.soak.clients import CALL_SECONDS, LOCK_WAIT_SECONDS, NoResponse
+from tests.chaos.protocols import CALL_SECONDS, LOCK_WAIT_SECONDS, Http, Library, NoResponse, Redis, Sqs
 
-CLIENTS = {"library": clients.Library, "http": clients.Http, "redis": clients.Redis, "sqs": clients.Sqs}
+CLIENTS = {"library": Library, "http": Http, "redis": Redis, "sqs": Sqs}
 
 SHARED_LOCKS = 3
 #: One lock is held for up to this long, so that it is held during each fault.

@@ -1,4 +1,4 @@
-"""Offers the operations of the soak test through each protocol. A client lacks the methods that its protocol lacks.
+"""Offers the operations of the workload through each protocol. A client lacks the methods that its protocol lacks.
 
 The HTTP and SQS clients retry as docs/http-clients.md says. The Redis client does not, because Redis has no
 idempotency keys.
