@@ -12,6 +12,10 @@ from contextlib import contextmanager
 LATE_S = 2.0
 
 
+def listed(counts: Counter[str]) -> str:
+    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items())) or "none"
+
+
 class Calls:
     """Every call ends in time, with a result or with an exception of the type `expected`."""
 

@@ -1,4 +1,4 @@
-"""Injects faults into nodes: kill, graceful stop, freeze, partition and a lost disk."""
+"""Injects a schedule of faults into nodes: kill, graceful stop, freeze, partition and a lost disk."""
 
 import asyncio
 import random
@@ -7,19 +7,56 @@ import signal
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import aiohttp
 
 from bench.faults.namespaces import Networks, NoNamespaces
 from bench.nodes import Nodes
+from tests.chaos.checkers import listed
 
-#: Longer than a lease plus an election.
-FAULT_S = 2.0
-CALM_S = 2.5
 STOP_SECONDS_MAX = 30.0
+RECOVERY_SECONDS_MAX = 120.0
+
+
+class Fault(NamedTuple):
+    """One entry of a schedule."""
+
+    kind: str
+    #: The time since the start of the run. The fault begins later if the cluster has not recovered yet.
+    at_s: float
+    #: The duration. A restart ignores it.
+    seconds: float
+    #: Whether the target is the leader or a follower of a random group.
+    on_leader: bool
+    #: A node that must not be the target.
+    spared: int | None = None
+
+
+class Injected(NamedTuple):
+    kind: str
+    began_s: float
+    #: The time from the end of the fault until all nodes were ready voters again.
+    recovery_s: float
+
+
+def shuffled_rounds(items: Sequence[Any], chance: random.Random) -> Iterator[Any]:
+    """Yields all items again and again, each time in a new order."""
+    while True:
+        yield from chance.sample(items, len(items))
+
+
+async def ask(nodes: Nodes, number: int, path: str, body: Any = None) -> Any:
+    """Returns the response of one node, or None if it fails or has another status than 200."""
+    url = "http://{}:{}".format(*nodes.addresses[number]) + path
+    try:
+        async with asyncio.timeout(30), aiohttp.request("POST" if body else "GET", url, json=body) as response:
+            return await response.json() if response.status == 200 else None
+    except (aiohttp.ClientError, TimeoutError):
+        return None
 
 
 class Faults:
@@ -29,33 +66,68 @@ class Faults:
         self._nodes = nodes
         self._networks = networks
         self._random = chance
-        self.counts: Counter[str] = Counter()
+        self.done: list[Injected] = []
 
     @property
     def can_cut(self) -> bool:
         return self._networks is not None
 
     def sentence(self) -> str:
-        return f"faults: {', '.join(f'{name} {count}' for name, count in sorted(self.counts.items()))}"
+        kinds = Counter(each.kind for each in self.done)
+        recovery_s = max((each.recovery_s for each in self.done), default=0)
+        return f"faults: {listed(kinds)}; the slowest recovery took {recovery_s:.1f} s"
 
-    async def run(self, until: float) -> None:
-        """Injects short faults, half of them into a leader. The last one ends before the monotonic time `until`."""
-        faults = [self.kill, self.freeze, self.stop, *([self.cut] if self.can_cut else [])]
-        every = [(fault, on_leader) for fault in faults for on_leader in (True, False)]
-        plan: list[tuple[Callable[[int], Awaitable[None]], bool]] = []
-        await asyncio.sleep(CALM_S)
-        while time.monotonic() < until - 2 * FAULT_S:
-            if not plan:
-                plan = self._random.sample(every, len(every))
-            fault, on_leader = plan.pop()
-            leader = await self.leader()
-            if leader is not None:
-                others = [number for number in range(len(self._nodes.ids)) if number != leader]
-                self.counts[f"{fault.__name__} {'leader' if on_leader else 'follower'}"] += 1
-                await fault(leader if on_leader else self._random.choice(others))
-            await asyncio.sleep(CALM_S)
+    async def run(self, schedule: Iterable[Fault], seconds: float) -> None:
+        """Follows the schedule for this time, and waits until the cluster has recovered from each fault."""
+        start_s = time.monotonic()
+        for fault in schedule:
+            await asyncio.sleep(start_s + fault.at_s - time.monotonic())
+            # A node may have crashed in the meantime, and a kill would hide that.
+            await self._recover()
+            if (began_s := time.monotonic() - start_s) > seconds:
+                break
+            told = await self._inject(fault)
+            recovery_s = await self._recover()
+            self.done.append(Injected(fault.kind, began_s, recovery_s))
+            print(f"{began_s:5.0f} s  {fault.kind}: {told}; recovered after {recovery_s:.1f} s", flush=True)
+        await asyncio.sleep(start_s + seconds - time.monotonic())
 
-    async def kill(self, target: int, seconds: float = 1.5) -> None:
+    async def _inject(self, fault: Fault) -> str:
+        """Returns a description when the fault has ended."""
+        targets = [each for each in range(len(self._nodes.ids)) if each != fault.spared]
+        if fault.kind == "rolling restart":
+            for target in targets:
+                await self._recover()
+                await self.stop(target)
+            return ", ".join(self._nodes.ids[target] for target in targets)
+        leader = await self.leader()
+        target = self._random.choice([each for each in targets if (each == leader) == fault.on_leader] or targets)
+        told = f"{self._nodes.ids[target]} ({'leader' if target == leader else 'follower'})"
+        if fault.kind == "restart":
+            await self.stop(target)
+            return told
+        inject = {"kill": self.kill, "freeze": self.freeze, "partition": self.cut, "wiped disk": self.wipe}
+        await inject[fault.kind](target, fault.seconds)
+        return f"{told} for {fault.seconds:.1f} s"
+
+    async def _recover(self) -> float:
+        began = time.monotonic()
+        for number, node_id in enumerate(self._nodes.ids):
+            while not await self._is_whole(number):
+                if time.monotonic() - began > RECOVERY_SECONDS_MAX:
+                    raise RuntimeError(f"{node_id} is not a ready voter {RECOVERY_SECONDS_MAX:.0f} s after the fault")
+                await asyncio.sleep(0.2)
+        return time.monotonic() - began
+
+    async def _is_whole(self, number: int) -> bool:
+        """Returns True if the node is ready, and has all nodes as voters in all groups."""
+        answer = await ask(self._nodes, number, "/readyz") and await ask(self._nodes, number, "/admin/members")
+        return bool(answer) and all(
+            [member["role"] for member in group["members"]] == ["voter"] * len(self._nodes.ids)
+            for group in answer["groups"].values()
+        )
+
+    async def kill(self, target: int, seconds: float) -> None:
         await asyncio.to_thread(self._nodes.kill, target)
         await asyncio.sleep(seconds)
         self._nodes.start(target)
@@ -73,12 +145,12 @@ class Faults:
             raise RuntimeError(f"{self._nodes.ids[target]} stopped with exit code {code}")
         self._nodes.start(target)
 
-    async def freeze(self, target: int, seconds: float = FAULT_S) -> None:
+    async def freeze(self, target: int, seconds: float) -> None:
         self._nodes.signal(target, signal.SIGSTOP)
         await asyncio.sleep(seconds)
         self._nodes.signal(target, signal.SIGCONT)
 
-    async def cut(self, target: int, seconds: float = FAULT_S) -> None:
+    async def cut(self, target: int, seconds: float) -> None:
         assert self._networks is not None
         self._networks.isolate(target)
         await asyncio.sleep(seconds)
@@ -86,16 +158,11 @@ class Faults:
 
     async def leader(self) -> int | None:
         """Returns the index of the leader of a random group, or None if no node reports a leader."""
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=1)) as session:
-            for host, port in self._nodes.addresses:
-                try:
-                    async with session.get(f"http://{host}:{port}/health") as response:
-                        groups = (await response.json())["groups"]
-                        leader = groups[self._random.choice(sorted(groups))]["leader"]
-                        if leader:
-                            return self._nodes.ids.index(leader)
-                except (aiohttp.ClientError, TimeoutError):
-                    continue
+        for number in range(len(self._nodes.ids)):
+            if answer := await ask(self._nodes, number, "/health"):
+                groups = answer["groups"]
+                if leader := groups[self._random.choice(sorted(groups))]["leader"]:
+                    return self._nodes.ids.index(leader)
         return None
 
 

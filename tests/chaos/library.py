@@ -18,11 +18,13 @@ import asyncio
 import random
 import sys
 import time
+from collections.abc import Iterator
+from itertools import product
 
 import mufakat
 from mufakat_server.common.system.runtime import run
 from tests.chaos.checkers import Calls, Counters, Holds, Messages
-from tests.chaos.faults import Faults, faulty_nodes
+from tests.chaos.faults import Fault, Faults, faulty_nodes, shuffled_rounds
 
 PROGRAMS = 20
 LOCKS = 5
@@ -33,6 +35,20 @@ TIMEOUT_S = 10.0
 LOCK_WAIT_S = 5.0
 #: Time limit for emptying the queue after the faults have ended.
 DRAIN_S = 60.0
+#: A freeze and a partition last longer than a lease plus an election.
+FAULT_SECONDS = {"kill": 1.5, "freeze": 2.0, "partition": 2.0, "restart": 1.0}
+CALM_SECONDS = 2.5
+
+
+def schedule(seconds: float, can_cut: bool, chance: random.Random) -> Iterator[Fault]:
+    """Each kind of fault hits leaders and followers equally often."""
+    kinds = [kind for kind in FAULT_SECONDS if kind != "partition" or can_cut]
+    faults = shuffled_rounds([*product(kinds, (True, False))], chance)
+    at_s = CALM_SECONDS
+    while at_s < seconds - CALM_SECONDS:
+        kind, on_leader = next(faults)
+        yield Fault(kind, at_s, FAULT_SECONDS[kind], on_leader)
+        at_s += FAULT_SECONDS[kind] + CALM_SECONDS
 
 
 class Chaos:
@@ -52,7 +68,7 @@ class Chaos:
     async def run(self, faults: Faults, seconds: float) -> None:
         self._until = time.monotonic() + seconds
         programs = [asyncio.create_task(self._program(number)) for number in range(PROGRAMS)]
-        await faults.run(self._until)
+        await faults.run(schedule(seconds, faults.can_cut, self._random), seconds)
         await asyncio.gather(*programs)
         async with mufakat.connect(self._addresses, timeout=30) as client:
             await self._drain(client)

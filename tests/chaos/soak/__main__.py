@@ -5,13 +5,13 @@ import json
 import random
 import shutil
 import traceback
-from collections import Counter
 from pathlib import Path
 
 import uvloop
 
 from bench.nodes import Nodes
 from bench.program import run_program
+from tests.chaos.checkers import listed
 from tests.chaos.faults import Faults, faulty_nodes
 from tests.chaos.soak import chart
 from tests.chaos.soak.resources import FULL_SECONDS, Verdict
@@ -34,19 +34,13 @@ FINDINGS_SHOWN_MAX = 20
 
 
 def report(soak: Soak, verdicts: list[Verdict]) -> list[str]:
-    calls, faults = soak.workload.calls, soak.schedule.done
-    kinds = Counter(each.kind for each in faults)
-    recovery_s = max((each.recovery_s for each in faults), default=0)
+    calls = soak.workload.calls
     return [
-        f"faults: {listed(kinds)}; the slowest recovery took {recovery_s:.1f} s",
+        soak.faults.sentence(),
         f"calls: {listed(calls.done)}",
         f"failed calls: {listed(calls.failed)}",
         *(f"{LABELS[passed]:8}{text}" for passed, text in verdicts),
     ]
-
-
-def listed(counts: Counter[str]) -> str:
-    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items())) or "none"
 
 
 def verdict_of(wrong: list[str]) -> Verdict:
@@ -57,9 +51,9 @@ def verdict_of(wrong: list[str]) -> Verdict:
 def save(soak: Soak, nodes: Nodes, folder: Path) -> None:
     for node_id in nodes.ids:
         shutil.copy(nodes.home / f"{node_id}.log", folder)
-    (folder / "samples.json").write_text(json.dumps({"samples": soak.samples, "faults": soak.schedule.done}))
+    (folder / "samples.json").write_text(json.dumps({"samples": soak.samples, "faults": soak.faults.done}))
     if soak.samples:
-        chart.draw(soak.samples, soak.schedule.done, folder / "soak.png")
+        chart.draw(soak.samples, soak.faults.done, folder / "soak.png")
 
 
 def main() -> int:

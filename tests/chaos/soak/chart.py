@@ -7,13 +7,14 @@ from pathlib import Path
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
+from tests.chaos.faults import Injected
 from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample
-from tests.chaos.soak.schedule import KINDS, SURVIVOR, Fault
+from tests.chaos.soak.schedule import KINDS, SURVIVOR
 
 COLORS = ("#0e7c86", "#d1770a", "#7b4fb0", "#c23b55")
 
 
-def draw(samples: Sequence[Sample], faults: Sequence[Fault], path: Path) -> None:
+def draw(samples: Sequence[Sample], faults: Sequence[Injected], path: Path) -> None:
     figure = Figure(figsize=(10, 10), layout="constrained")
     panels = figure.subplots(6, sharex=True, height_ratios=(1.2, 1.2, 2, 2, 2, 2.4))
     marks, backlog, *usages, latency = panels

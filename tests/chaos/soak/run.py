@@ -9,16 +9,14 @@ from statistics import median
 import mufakat
 from bench.nodes import Nodes
 from bench.users import Address
-from tests.chaos.faults import Faults
+from tests.chaos.faults import Faults, ask
 from tests.chaos.protocols import Library, Redis
 from tests.chaos.soak import resources
 from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample, Verdict
-from tests.chaos.soak.schedule import SURVIVOR, Schedule, ask
+from tests.chaos.soak.schedule import SURVIVOR, schedule
 from tests.chaos.workload import CLIENTS, Workload
 
 SAMPLE_SECONDS = 5
-#: A shorter run has shorter intervals, so that it still meets each fault.
-FAULT_SECONDS, FAULT_SECONDS_MIN = 60, 15
 #: Every operation must succeed at least once in this time.
 STALL_SECONDS_MAX = 30
 #: The user's key is repeated after nine minutes, or after three quarters of a shorter run.
@@ -38,7 +36,8 @@ class Soak:
         self._began_s = time.monotonic()
         self._addresses = addresses
         self.workload = Workload(addresses, min(resources.PERIOD_SECONDS, seconds / 2), seed)
-        self.schedule = Schedule(nodes, faults, random.Random(seed), self._clock)
+        self.faults = faults
+        self._schedule = schedule(seconds, faults.can_cut, random.Random(seed))
         self.samples: list[Sample] = []
 
     def _clock(self) -> float:
@@ -46,14 +45,12 @@ class Soak:
 
     async def run(self) -> list[Verdict]:
         assert await ask(self._nodes, 0, "/admin/limits", {"group": "cache", "limits": {"bytes_max": CACHE_BYTES}})
-        interval_s = min(FAULT_SECONDS, max(FAULT_SECONDS_MIN, self._seconds / 60))
         urls = ["http://{}:{}".format(*each) for each in self._nodes.addresses]
         async with mufakat.connect(urls, timeout=30) as client, asyncio.TaskGroup() as tasks:
             tasks.create_task(self.workload.consume())
             async with asyncio.TaskGroup() as load:
                 load.create_task(self.workload.run())
-                # The survivor restarts only in the first half of the warm-up, so its memory can settle afterwards.
-                load.create_task(self.schedule.run(self._seconds, interval_s, resources.WARM_UP_SECONDS / 2))
+                load.create_task(self.faults.run(self._schedule, self._seconds))
                 key = load.create_task(self._repeat_key(client.queue("keyed")))
                 await self._watch()
                 self.workload.stop()
