@@ -7,9 +7,16 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
 #: Tolerance for late calls, because the clients share two processors with the nodes.
 LATE_S = 2.0
+
+
+class Verdict(NamedTuple):
+    #: None if the run was too short for this check.
+    passed: bool | None
+    text: str
 
 
 def listed(counts: Counter[str]) -> str:

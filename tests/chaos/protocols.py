@@ -86,6 +86,24 @@ class Library:
         await self._client.cache().incr(key)
 
 
+class Subscriber(Library):
+    """Uses the library's `with` blocks and `consume`. Its locks and deliveries can expire during a short fault."""
+
+    def lock(self, key: str) -> mufakat.Lock:
+        return self._client.lock(key, ttl=2.0, wait=LOCK_WAIT_SECONDS)
+
+    async def send_one(self, payload: str) -> None:
+        await self._queue.send(payload)
+
+    async def subscribe(self, consume: Consume) -> None:
+        """Leaves the subscription after about 100 messages, so that its buffered messages must be requeued."""
+        async for message in self._client.queue(self.queue, visibility=3.0).consume(concurrency=4):
+            async with message:
+                consume(message.payload)
+            if random.random() < 0.01:
+                return
+
+
 class Poster:
     """Posts JSON to one node, and repeats the request at the next node if that one fails."""
 

@@ -15,6 +15,6 @@ async def test_a_sender_pauses_at_the_planned_backlog(monkeypatch, phase_s, plan
     workload, client = Workload({"http": []}, period_s=20, seed=1), AsyncMock()
 
     for _ in range(300):
-        await workload._send(client, "http")
+        await workload.send(client, "http")
 
     assert workload.backlog == planned + BACKLOG_SLACK + BATCH

@@ -1,18 +1,22 @@
-"""The programs of the soak test. They run at a fixed pace, so that each period has the same load."""
+"""Programs that use all services while a schedule of faults runs, and check what they observe.
+
+They run at a fixed pace, so that each period has the same load.
+"""
 
 import asyncio
+import math
 import random
 import time
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import count
+from itertools import count, product
 from typing import Any
 
 import mufakat
 from bench.users import Address
-from tests.chaos.checkers import Calls, Counters, Holds, Messages
+from tests.chaos.checkers import Calls, Counters, Holds, Messages, Verdict, listed
 from tests.chaos.protocols import CALL_SECONDS, LOCK_WAIT_SECONDS, Http, Library, NoResponse, Redis, Sqs
 
 CLIENTS = {"library": Library, "http": Http, "redis": Redis, "sqs": Sqs}
@@ -32,8 +36,21 @@ SMALL_BYTES, LARGE_BYTES = 100, 1_500
 VALUE_BYTES = 8_000
 #: This number of the latest values must be in the cache. They fill a small part of it.
 RECENT_VALUES = 200
+LABELS = {True: "ok", False: "FAILED", None: "skipped"}
+FINDINGS_SHOWN_MAX = 20
 
-Step = Callable[[Any, str], Awaitable[None]]
+#: A program repeats one step with its own client. Each entry has the operation that the protocol must offer, the
+#: step (a method of `Workload`), and the mean time between its starts.
+Programs = Sequence[tuple[str, str, float]]
+PROGRAMS: Programs = (
+    *[("lock", "lock", 0.1)] * 2,
+    ("lock", "lock_long", 0.2),
+    ("send", "send", SEND_PAUSE_SECONDS),
+    ("receive", "receive", 0.1),
+    ("increment", "increment", 0.1),
+    *[("get", "read", 0.05)] * 2,
+    ("put", "fill", 0.05),
+)
 
 
 def text_of(number: int, size: int) -> str:
@@ -43,13 +60,23 @@ def text_of(number: int, size: int) -> str:
 
 
 class Workload:
-    def __init__(self, addresses: Mapping[str, Sequence[Address]], period_s: float, seed: int) -> None:
-        """`addresses` has the nodes for each protocol to use. A backlog grows for half of `period_s`."""
+    def __init__(
+        self,
+        addresses: Mapping[str, Sequence[Address]],
+        seed: int,
+        *,
+        period_s: float = math.inf,
+        programs: Programs = PROGRAMS,
+        clients: Mapping[str, Any] = CLIENTS,
+    ) -> None:
+        """`addresses` has the nodes for each protocol. `receive` lets a backlog grow for half of `period_s`."""
         self._addresses = addresses
+        self._programs = programs
+        self._clients = clients
         self._period_s = period_s
         self._random = random.Random(seed)
         self._began_s = time.monotonic()
-        self._is_running = self._is_consuming = True
+        self._is_running = True
         self._numbers = count()
         self._recent: deque[int] = deque(maxlen=RECENT_VALUES)
         self.wrong: list[str] = []
@@ -75,47 +102,63 @@ class Workload:
         """Returns the operations that have made no progress for this time."""
         return [what for what, at_s in self._progress_s.items() if time.monotonic() - at_s > seconds]
 
-    async def run(self) -> None:
-        """Returns after `stop`. The consumers run separately, because they must drain the queues afterwards."""
-        #: The method that a step needs, the step, and the mean time between its starts.
-        steps: list[tuple[str, Step, float]] = [
-            *[("lock", self._lock, 0.1)] * 2,
-            ("lock", self._lock_long, 0.2),
-            ("send", self._send, SEND_PAUSE_SECONDS),
-            ("increment", self._increment, 0.1),
-            *[("get", self._read, 0.05)] * 2,
-            ("put", self._fill, 0.05),
-        ]
-        async with asyncio.TaskGroup() as tasks:
-            for name in self._addresses:
-                for method, step, pause_s in steps:
-                    if hasattr(CLIENTS[name], method):
-                        self._note_progress(name, method)
-                        tasks.create_task(self._repeat(name, step, pause_s, lambda: self._is_running))
-
-    async def consume(self) -> None:
-        """Returns after `stop_consuming`."""
-        async with asyncio.TaskGroup() as tasks:
-            for name in self._addresses:
-                # A receive gets 50 messages, or 10 through SQS. That allows five times the rate of the sends.
-                for _ in range(5 if name == "sqs" else 1):
-                    tasks.create_task(self._repeat(name, self._receive, 0.1, lambda: self._is_consuming))
-
-    def stop(self) -> None:
-        self._is_running = False
-
-    def stop_consuming(self) -> None:
-        self._is_consuming = False
-
-    async def read_counters(self, client: Any) -> None:
+    async def run(self, client: mufakat.Client, faults: Awaitable[object], drain_seconds_max: float) -> list[Verdict]:
+        """Runs the programs until `faults` ends. Then drains the queues, and checks the final state with `client`."""
+        consumers = []
+        async with asyncio.TaskGroup() as draining:
+            async with asyncio.TaskGroup() as load:
+                for name, (method, step, pause_s) in product(self._addresses, self._programs):
+                    repeat = partial(self._repeat, name, method, getattr(self, step), pause_s)
+                    if method == "receive":
+                        # A receive gets 50 messages, or 10 through SQS. That allows five times the rate of the sends.
+                        consumers += [draining.create_task(repeat()) for _ in range(5 if name == "sqs" else 1)]
+                    elif hasattr(self._clients[name], method):
+                        load.create_task(repeat())
+                await faults
+                self._is_running = False
+            print("Draining the queues.", flush=True)
+            verdicts = [await self._drain(client, name, drain_seconds_max) for name in self._addresses]
+            for consumer in consumers:
+                consumer.cancel()
         for key in COUNTERS:
-            await self._read_counter(client, key)
+            await self._read_counter(client.cache(), key)
+        return verdicts
 
-    async def _repeat(self, name: str, step: Step, pause_s: float, goes_on: Callable[[], bool]) -> None:
-        client = CLIENTS[name](self._addresses[name])
+    def report(self, verdicts: Sequence[Verdict]) -> int:
+        """Prints the calls, the verdicts and the findings. Returns the exit status of the run."""
+        first = f"{len(self.wrong)} lost writes, overlapping holds, stale reads, stalls or unexpected errors"
+        findings = "\n          ".join([first, *self.wrong[:FINDINGS_SHOWN_MAX]])
+        verdicts = [*verdicts, Verdict(not self.wrong, findings)]
+        print(f"calls: {listed(self.calls.done)}; the slowest took {self.calls.slowest_s:.1f} s")
+        print(f"failed calls: {listed(self.calls.failed)}")
+        for passed, text in verdicts:
+            print(f"{LABELS[passed]:8}{text}")
+        return int(any(each.passed is False for each in verdicts))
+
+    async def _drain(self, client: mufakat.Client, name: str, seconds_max: float) -> Verdict:
+        """Waits until a queue is empty, and checks that no send was lost or executed twice."""
+        messages, queue = self.messages[name], self._clients[name].queue
+        until = time.monotonic() + seconds_max
+        while True:
+            if name == "redis":
+                left, enqueued = await Redis.count_entries(self._addresses[name][0])
+            else:
+                stats = await client.queue(queue).stats()
+                left = stats["ready"] + stats["held_up"] + stats["delayed"] + stats["in_flight"]
+                enqueued = stats["enqueued_total"]
+            if not left or time.monotonic() > until:
+                break
+            await asyncio.sleep(0.5)
+        messages.finish()
+        passed = not left and 0 < messages.sent <= enqueued == messages.consumed
+        return Verdict(passed, f"{messages.sentence()}, {enqueued:,} enqueued, {left:,} left")
+
+    async def _repeat(self, name: str, method: str, step: Callable[..., Awaitable[None]], pause_s: float) -> None:
+        client = self._clients[name](self._addresses[name])
+        self._note_progress(name, method)
         try:
             # redis-py uses `asyncio.wait_for`, which can lose a cancellation before Python 3.12.
-            while goes_on() and not asyncio.current_task().cancelling():
+            while (self._is_running or method == "receive") and not asyncio.current_task().cancelling():
                 next_s = time.monotonic() + 2 * pause_s * self._random.random()
                 await step(client, name)
                 await asyncio.sleep(next_s - time.monotonic())
@@ -133,13 +176,13 @@ class Workload:
             self._note_progress(name, method)
         self.durations[name].append(time.monotonic() - began)
 
-    async def _lock(self, client: Any, name: str) -> None:
+    async def lock(self, client: Any, name: str) -> None:
         # New names reveal state that a node keeps for each lock that it has ever seen.
         is_new = self._random.random() < 0.3
         key = f"new-{next(self._numbers)}" if is_new else f"shared-{self._random.randrange(SHARED_LOCKS)}"
         await self._hold(client, name, key, 0.02)
 
-    async def _lock_long(self, client: Any, name: str) -> None:
+    async def lock_long(self, client: Any, name: str) -> None:
         await self._hold(client, name, "long", LONG_HOLD_SECONDS)
 
     async def _hold(self, client: Any, name: str, key: str, seconds_max: float) -> None:
@@ -161,7 +204,7 @@ class Workload:
     def _payload(name: str, number: int) -> str:
         return text_of(number, LARGE_BYTES if number % 2 and name != "redis" else SMALL_BYTES)
 
-    async def _send(self, client: Any, name: str) -> None:
+    async def send(self, client: Any, name: str) -> None:
         messages, phase_s = self.messages[name], self._phase_s
         planned = min(phase_s, self._period_s - phase_s) * BATCH / SEND_PAUSE_SECONDS
         if messages.sent - messages.consumed > planned + BACKLOG_SLACK:
@@ -171,7 +214,15 @@ class Workload:
         with self._timed(name, "send"), messages.sending(BATCH) as numbers:
             await client.send([self._payload(name, number) for number in numbers])
 
-    async def _receive(self, client: Any, name: str) -> None:
+    async def send_one(self, client: Any, name: str) -> None:
+        with self._timed(name, "send"), self.messages[name].sending() as (number,):
+            await client.send_one(self._payload(name, number))
+
+    async def subscribe(self, client: Any, name: str) -> None:
+        """A subscription must outlast every fault, so any exception ends the run."""
+        await client.subscribe(partial(self._on_message, name))
+
+    async def receive(self, client: Any, name: str) -> None:
         if self._is_running and self._phase_s < self._period_s / 2:
             # The backlog grows on purpose.
             self._note_progress(name, "receive")
@@ -186,12 +237,17 @@ class Workload:
         if payload != self._payload(name, number):
             self.wrong.append(f"message {number} of {name} is damaged")
 
-    async def _increment(self, client: Any, name: str) -> None:
+    async def increment(self, client: Any, name: str) -> None:
         key = self._random.choice(REDIS_COUNTERS if name == "redis" else RETRIED_COUNTERS)
         with self._timed(name, "increment"), self._counters.incrementing(key):
             await client.increment(key)
 
-    async def _read(self, client: Any, name: str) -> None:
+    async def read_and_increment(self, client: Any, name: str) -> None:
+        with self._timed(name, "get"):
+            await self._read_counter(client, self._random.choice(RETRIED_COUNTERS))
+        await self.increment(client, name)
+
+    async def read(self, client: Any, name: str) -> None:
         with self._timed(name, "get"):
             if self._recent and self._random.random() < 0.2:
                 await self._read_value(client, self._random.choice(self._recent))
@@ -207,7 +263,7 @@ class Workload:
         if value != text_of(number, VALUE_BYTES):
             self.wrong.append(f"value-{number} was read as {value!r:.40} shortly after its write")
 
-    async def _fill(self, client: Any, name: str) -> None:
+    async def fill(self, client: Any, name: str) -> None:
         number = next(self._numbers)
         with self._timed(name, "put"):
             await client.put(f"value-{number}", text_of(number, VALUE_BYTES))

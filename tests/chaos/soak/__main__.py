@@ -11,10 +11,10 @@ import uvloop
 
 from bench.nodes import Nodes
 from bench.program import run_program
-from tests.chaos.checkers import listed
+from tests.chaos.checkers import Verdict
 from tests.chaos.faults import Faults, faulty_nodes
 from tests.chaos.soak import chart
-from tests.chaos.soak.resources import FULL_SECONDS, Verdict
+from tests.chaos.soak.resources import FULL_SECONDS
 from tests.chaos.soak.run import SAMPLE_SECONDS, Soak
 from tests.chaos.workload import CLIENTS
 
@@ -29,23 +29,6 @@ SETTINGS = {
     "MUFAKAT_LOG_RETAINED_BYTES_MAX": str(2 << 20),
     "MUFAKAT_WAL_SEGMENT_BYTES": str(2 << 20),
 }
-LABELS = {True: "ok", False: "FAILED", None: "skipped"}
-FINDINGS_SHOWN_MAX = 20
-
-
-def report(soak: Soak, verdicts: list[Verdict]) -> list[str]:
-    calls = soak.workload.calls
-    return [
-        soak.faults.sentence(),
-        f"calls: {listed(calls.done)}",
-        f"failed calls: {listed(calls.failed)}",
-        *(f"{LABELS[passed]:8}{text}" for passed, text in verdicts),
-    ]
-
-
-def verdict_of(wrong: list[str]) -> Verdict:
-    first = f"{len(wrong)} lost writes, overlapping holds, stale reads, stalls or unexpected errors"
-    return Verdict(not wrong, "\n          ".join([first, *wrong[:FINDINGS_SHOWN_MAX]]))
 
 
 def save(soak: Soak, nodes: Nodes, folder: Path) -> None:
@@ -81,9 +64,10 @@ def main() -> int:
             verdicts = [Verdict(False, "the run ended early; see the error above")]
         finally:
             save(soak, nodes, options.output)
-    verdicts.append(verdict_of(soak.workload.wrong))
-    print(*report(soak, verdicts), f"The chart and the logs of the nodes are in {options.output}.", sep="\n")
-    return int(any(each.passed is False for each in verdicts))
+    print(faults.sentence())
+    status = soak.workload.report(verdicts)
+    print(f"The chart and the logs of the nodes are in {options.output}.")
+    return status
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from bench.costs.memory import resident_bytes
 from bench.nodes import Nodes
+from tests.chaos.checkers import Verdict
 
 #: The load repeats with this period. The nodes keep idempotency keys for the same time.
 PERIOD_SECONDS = 600
@@ -29,12 +30,6 @@ class Sample(NamedTuple):
     backlog: int
     #: The median and the longest duration of the calls since the previous sample, in seconds, by protocol.
     latency: dict[str, tuple[float, float]]
-
-
-class Verdict(NamedTuple):
-    #: None if the run was too short for this check.
-    passed: bool | None
-    text: str
 
 
 def usage_of(nodes: Nodes, number: int) -> Usage:

@@ -9,12 +9,12 @@ from statistics import median
 import mufakat
 from bench.nodes import Nodes
 from bench.users import Address
+from tests.chaos.checkers import Verdict
 from tests.chaos.faults import Faults, ask
-from tests.chaos.protocols import Library, Redis
 from tests.chaos.soak import resources
-from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample, Verdict
+from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample
 from tests.chaos.soak.schedule import SURVIVOR, schedule
-from tests.chaos.workload import CLIENTS, Workload
+from tests.chaos.workload import Workload
 
 SAMPLE_SECONDS = 5
 #: Every operation must succeed at least once in this time.
@@ -34,8 +34,7 @@ class Soak:
         self._nodes = nodes
         self._seconds = seconds
         self._began_s = time.monotonic()
-        self._addresses = addresses
-        self.workload = Workload(addresses, min(resources.PERIOD_SECONDS, seconds / 2), seed)
+        self.workload = Workload(addresses, seed, period_s=min(resources.PERIOD_SECONDS, seconds / 2))
         self.faults = faults
         self._schedule = schedule(seconds, faults.can_cut, random.Random(seed))
         self.samples: list[Sample] = []
@@ -47,17 +46,10 @@ class Soak:
         assert await ask(self._nodes, 0, "/admin/limits", {"group": "cache", "limits": {"bytes_max": CACHE_BYTES}})
         urls = ["http://{}:{}".format(*each) for each in self._nodes.addresses]
         async with mufakat.connect(urls, timeout=30) as client, asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.workload.consume())
-            async with asyncio.TaskGroup() as load:
-                load.create_task(self.workload.run())
-                load.create_task(self.faults.run(self._schedule, self._seconds))
-                key = load.create_task(self._repeat_key(client.queue("keyed")))
-                await self._watch()
-                self.workload.stop()
-            print("Draining the queues, and comparing the nodes.", flush=True)
-            queues = [await self._drain(client, name) for name in self._addresses]
-            self.workload.stop_consuming()
-        await self._read_counters()
+            key = tasks.create_task(self._repeat_key(client.queue("keyed")))
+            watch = tasks.create_task(self._watch())
+            faults = tasks.create_task(self.faults.run(self._schedule, self._seconds))
+            queues = await self.workload.run(client, asyncio.wait([faults, watch]), DRAIN_SECONDS_MAX)
         return [
             *queues,
             key.result(),
@@ -99,30 +91,6 @@ class Soak:
         await asyncio.sleep(seconds)
         second = await queue.send("order", key="order-1")
         return Verdict(first == second, f"a user's key gave message {first}, and {second} after {seconds:.0f} s")
-
-    async def _drain(self, client: mufakat.Client, name: str) -> Verdict:
-        """Waits until a queue is empty, and checks that no send was lost or executed twice."""
-        messages, queue = self.workload.messages[name], CLIENTS[name].queue
-        until = time.monotonic() + DRAIN_SECONDS_MAX
-        while True:
-            if name == "redis":
-                left, enqueued = await Redis.count_entries(self._addresses[name][SURVIVOR])
-            else:
-                stats = await client.queue(queue).stats()
-                left, enqueued = stats["ready"] + stats["held_up"] + stats["in_flight"], stats["enqueued_total"]
-            if not left or time.monotonic() > until:
-                break
-            await asyncio.sleep(0.5)
-        messages.finish()
-        passed = not left and 0 < messages.sent <= enqueued == messages.consumed
-        return Verdict(passed, f"{messages.sentence()}, {enqueued:,} enqueued, {left:,} left")
-
-    async def _read_counters(self) -> None:
-        client = Library(self._nodes.addresses)
-        try:
-            await self.workload.read_counters(client)
-        finally:
-            await client.close()
 
     async def _compare(self, group: str) -> Verdict:
         """Compares the states of all nodes at one index."""
