@@ -24,7 +24,7 @@ NO_PUBLIC_CAS = {"SSL_CERT_FILE": os.devnull}
 
 
 @cache
-def _server_for(replica: str) -> socket.socket:
+def server_for(replica: str) -> socket.socket:
     ours, theirs = socket.socketpair()
     with theirs:
         command = (sys.executable, "-P", Path(__file__).with_name("fork_server.py"))
@@ -39,7 +39,7 @@ class Fork:
     """A forked node. It has the methods of `subprocess.Popen` that the tests use."""
 
     def __init__(self, environ, folder, *descriptors: int) -> None:
-        server = _server_for(environ.get("MUFAKAT_NODE_ID", "node1").lstrip(ascii_letters))
+        server = server_for(environ.get("MUFAKAT_NODE_ID", "node1").lstrip(ascii_letters))
         self.connection, theirs = socket.socketpair()
         with theirs:
             socket.send_fds(server, [b"."], [theirs.fileno(), *descriptors])
@@ -88,7 +88,7 @@ def popen(command, *, env, stdout, stderr):
 
 
 def spawn(command, *, environ, folder, log_path, lock) -> None:
-    """Replaces the launcher's `spawn`. Stub nodes, and commands in other processes, still test the real one."""
+    """Replaces the launcher's `spawn`. Stub nodes and `make up` still test the real one."""
     if _can_fork(command, environ):
         with open(log_path, "ab") as log:
             Fork(environ, folder, log.fileno(), lock.descriptor).connection.close()

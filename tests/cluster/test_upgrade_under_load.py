@@ -12,7 +12,6 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from bench.checkout import code_path
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from tests.cluster.tools import (
@@ -25,7 +24,7 @@ from tests.cluster.tools import (
     running_cluster,
     wait_until,
 )
-from tests.released.checkout import check_out
+from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -98,7 +97,7 @@ def check_writes(client: redis.Redis, key: str, writers: list[Writer]) -> None:
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path, release):
     check_out(release, released_code := tmp_path / "old")
-    old_command = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={code_path(released_code)}", *COMMAND, "serve")
+    old_command = (*command_of(released_code), "serve")
     writers, is_over = [Writer(node_id, key) for node_id in NODES for key in WRITES], Event()
     with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(9) as pool:
         cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))
