@@ -72,6 +72,14 @@ def _forked_nodes() -> None:
     local.spawn = forks.spawn
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _frozen_leftovers() -> Iterator[None]:
+    """Each simulated world leaves thousands of objects behind, which every later collection would visit."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def undeclared(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[str, str, str]]]:
     """Fails a test in which an operation returns an error reason that it does not declare."""

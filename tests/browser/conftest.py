@@ -15,7 +15,8 @@ from tests.browser.tools import LARGE, SCRIPT
 from tests.cluster.tools import Cluster, ask, running_cluster, wait_raised
 from tests.helpers import WITHIN_SECONDS
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
+CHROMIUM = next(filter(None, map(shutil.which, BROWSERS)), None)
 
 # Playwright waits 5 s by default. Nine nodes and a browser can need longer while other tests run.
 expect.set_options(timeout=WITHIN_SECONDS * 1000)

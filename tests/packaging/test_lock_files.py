@@ -144,7 +144,7 @@ def installs(text: str) -> list[str]:
 
 @pytest.mark.parametrize(
     ("name", "lock_files", "our_installs"),
-    [("Makefile", ["run", "test", "dev", "bench", "run"], 3), ("docker/Dockerfile", ["run"], 1), (".ci/run", [], 0)],
+    [("Makefile", ["run", "test", "dev", "bench", "run"], 3), ("docker/Dockerfile", ["run"], 1)],
 )
 def test_only_locked_packages_are_installed(name, lock_files, our_installs):
     """This includes build dependencies."""
@@ -155,3 +155,10 @@ def test_only_locked_packages_are_installed(name, lock_files, our_installs):
     assert lock_files == [match[2] if (match := LOCKED.fullmatch(what)) else what for what in foreign]
     assert our_installs == len(installs(text)) - len(foreign)
     assert not re.search(r"pip3? (wheel|sync)|\buvx?\b (pip install|run|sync|tool)|easy_install|pipx", text)
+
+
+def test_the_gate_installs_only_locked_packages():
+    text = (ROOT / ".ci/run").read_text("utf-8")
+
+    assert "locked=(--quiet --only-binary :all: --require-hashes)" in text
+    assert {what.split()[0] for what in installs(text)} == {'"${locked[@]}"'}
