@@ -282,6 +282,8 @@ def test_unreadable_data_directory_does_not_affect_other_nodes(stubs):
     assert backend.process_of(backend.topology.node("node1")).state == "unknown"
     assert "Too many levels of symbolic links" in shown
     assert not any(probe_lock(node_folder(stubs, id) / "data").is_held for id in ("node2", "node3"))
+    # The fixture's cleanup visits every data directory.
+    data.unlink()
 
 
 # Wiping
