@@ -4,8 +4,11 @@ Each worker imports every module that it collects, which takes longer than most 
 module whose `pytestmark` puts it in a later tier. Such a module may import packages that `make test` lacks.
 """
 
+import fnmatch
 import os
 import re
+from collections.abc import Generator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -17,6 +20,8 @@ TIERS = ("main", *MARKS)
 WORKERS_MAX = 10
 #: The `cluster` tests of these folders run on a second worker. One worker would need too long for all of them.
 SECOND_WORKER = ("tests/access/", "tests/browser/", "tests/monitoring/", "tests/packaging/", "tests/released/")
+#: These tests get a worker of their own, which uses the processor time that the waiting tests leave.
+NEVER_WAITING = ("tests/simulation/",)
 #: These modules take the longest. They start early, so that the run does not end with one busy worker.
 SLOWEST = ("test_campaign.py", "test_requests.py", "test_entry_costs.py")
 
@@ -32,6 +37,7 @@ def tier_of(marks: set[str]) -> int:
     return max((TIERS.index(mark) for mark in MARKS if mark in marks), default=0)
 
 
+@cache
 def first_tier_in(path: Path) -> int:
     """Returns the first tier in which a module or a folder can have tests."""
     if path.is_dir():
@@ -45,6 +51,23 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return True if tier and first_tier_in(collection_path) > TIERS.index(tier) else None
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, object, object]:
+    """Applies `nightly_except` to the cases of one function. A renamed case must not leave the gate unnoticed."""
+    cases = yield
+    if cases and isinstance(cases, list) and (mark := cases[0].get_closest_marker("nightly_except")):
+        ids = [case.callspec.id for case in cases]
+        kept: set[str] = set()
+        for pattern in mark.args:
+            if not (matching := fnmatch.filter(ids, pattern)):
+                pytest.fail(f"{cases[0].originalname} has no case {pattern!r}", pytrace=False)
+            kept.update(matching)
+        for case in cases:
+            if case.callspec.id not in kept:
+                case.add_marker("nightly")
+    return cases
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Schedules the `cluster` tests first and on few workers, because they are sensitive to timing."""
@@ -55,13 +78,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         group = str(item.path)
         if item.get_closest_marker("cluster"):
             group = "more clusters" if item.nodeid.startswith(SECOND_WORKER) else "clusters"
+        elif tier == "long" and item.nodeid.startswith(NEVER_WAITING):
+            group = "simulations"
         item.add_marker(pytest.mark.xdist_group(group))
 
 
 @pytest.hookimpl(optionalhook=True, tryfirst=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Uses a worker for each CPU. The later tiers get one more, because many of their tests mostly wait."""
-    return min((os.cpu_count() or 1) + (config.getoption("tier") != "main"), WORKERS_MAX)
+    """Uses a worker for each CPU. The later tiers get two more, because many of their tests mostly wait."""
+    return min((os.cpu_count() or 1) + 2 * (config.getoption("tier") != "main"), WORKERS_MAX)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

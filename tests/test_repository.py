@@ -120,7 +120,7 @@ def test_a_checkout_on_windows_has_the_same_files():
     assert len({name.lower() for name in names}) == len(names)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @needs_clone
 def test_pyright_resolves_the_imports_of_a_fresh_clone(tmp_path):
     """Only files that git knows are copied, and pyright does not see the installed packages."""

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests import nightly, selection
+from tests import durations, nightly, selection
 
 MODULES = {
     "test_mixed.py": (
@@ -47,6 +47,39 @@ def test_a_run_in_which_all_tests_are_skipped_can_fail(body, code, tmp_path):
     command = [sys.executable, "-m", "pytest", "-p", "selection", "--no-empty-run"]
 
     assert subprocess.run(command, cwd=tmp_path, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}).returncode == code
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("tier", "pattern", "printed"),
+    [("main", "a*", "2 passed"), ("nightly", "a*", "1 passed"), ("main", "c", "test_one has no case 'c'")],
+)
+def test_only_the_named_cases_stay_in_the_gate(tier, pattern, printed, tmp_path):
+    marks = f"@mark.nightly_except('{pattern}')\n@mark.parametrize('case', ['a1', 'a2', 'b'])"
+    (tmp_path / "test_one.py").write_text(f"from pytest import mark\n{marks}\ndef test_one(case): pass\n")
+    shutil.copy(selection.__file__, tmp_path)
+    command = [sys.executable, "-m", "pytest", "-p", "selection", "--tier", tier]
+
+    done = subprocess.run(command, cwd=tmp_path, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, capture_output=True)
+
+    assert printed in done.stdout.decode()
+
+
+def test_durations_are_added_up_by_folder_and_by_test(tmp_path):
+    (report := tmp_path / "report.xml").write_text("""<testsuite>
+        <testcase classname="tests.test_a" name="test_one@tests/test_a.py" time="1"/>
+        <testcase classname="tests.raft.core.test_b" name="test_two[x]@clusters" time="2"/>
+        <testcase classname="tests.raft.core.test_b" name="test_two[y]" time="3"/>
+    </testsuite>""")
+
+    lines = durations.summary([report, report]).splitlines()
+
+    assert [line.split()[::2] for line in lines if " s  " in line] == [
+        ["10", "tests/raft/"],
+        ["2", "tests/"],
+        ["10", "tests/raft/core/test_b.py::test_two"],
+        ["2", "tests/test_a.py::test_one"],
+    ]
 
 
 def test_a_failed_nightly_part_fails_the_run_but_does_not_stop_it(monkeypatch, capsys):

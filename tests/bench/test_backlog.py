@@ -27,8 +27,8 @@ def test_the_worst_node_decides_whether_a_target_is_missed(values, is_missed):
     assert figures.is_any_missed is is_missed
 
 
+@pytest.mark.nightly
 @needs_proc
-@pytest.mark.long
 def test_the_table_is_measured_on_real_nodes(monkeypatch):
     monkeypatch.setenv("MUFAKAT_SNAPSHOT_BYTES", str(1 << 20))
     figures = Figures()

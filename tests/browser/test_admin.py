@@ -43,6 +43,7 @@ def test_nodes_show_their_release_and_when_their_certificates_expire(page):
     check_on_all_screens(page)
 
 
+@pytest.mark.nightly
 def test_node_that_cannot_use_its_data_does_not_count_as_healthy(page):
     def without_its_group(body):
         if body.get("id") == "queue2" and "groups" in body:
@@ -95,6 +96,7 @@ def test_limit_shows_its_usage_and_can_be_changed_and_reset(page, site):
     assert limit()["value"] == limit()["default"]
 
 
+@pytest.mark.nightly
 def test_refused_group_does_not_hide_the_limits_of_the_others(page):
     replace_responses(page, lambda node, name, body: error_of("forbidden") if body.get("group") == "lock" else None)
     page.goto("/#/admin?show=limits")

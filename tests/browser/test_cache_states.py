@@ -10,6 +10,7 @@ from tests.cluster.tools import ask
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
+@pytest.mark.nightly
 def test_states_are_explained_and_the_copy_of_a_dead_node_is_marked(page, site):
     ask(site.port("cache3"), "/cache/put", {"key": "orphan", "val": 1})
     page.goto("/#/cache?prefix=orphan")

@@ -12,6 +12,7 @@ from tests.services.operations.overload_reports import overloaded
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
+@pytest.mark.nightly
 def test_follower_that_was_polled_later_does_not_seem_ahead_of_its_leader(page):
     def edit(body: dict[str, Any]) -> None:
         if "not_ready" in body and (known := body["groups"].get("queue")):
@@ -26,6 +27,7 @@ def test_follower_that_was_polled_later_does_not_seem_ahead_of_its_leader(page):
     expect(queues.get_by_text("7,00")).to_have_text(["committed up to entry 7,005"])
 
 
+@pytest.mark.nightly
 def test_legends_have_the_colours_of_both_timelines(page):
     page.goto("/")
     expect(page.locator(".lane .span").first).to_be_attached()
@@ -41,6 +43,7 @@ def test_legends_have_the_colours_of_both_timelines(page):
     expect(page.get_by_role("list", name="Legend of the timeline")).to_contain_text("leader, but writes still wait")
 
 
+@pytest.mark.nightly
 def test_outage_has_a_remedy_and_no_message_pushes_a_node_off_a_laptop_screen(page, site):
     def edit(body: dict[str, Any]) -> None:
         if "not_ready" in body:

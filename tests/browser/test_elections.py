@@ -47,6 +47,7 @@ def shown_steps(page: Page, leader: str) -> list[tuple[float, str, str, str]]:
     return steps
 
 
+@pytest.mark.nightly
 def test_order_and_duration_do_not_depend_on_the_clock_offsets(page):
     page.goto("/livez")
     merge = """async (text) => {
@@ -90,6 +91,7 @@ def test_clock_offset_comes_from_the_fastest_messages_and_follows_a_clock_that_i
     ],
     ids=["this release", "older release"],
 )
+@pytest.mark.nightly_except("this release")
 def test_order_and_pause_are_right_if_the_candidate_responds_slowly(page, case, outcome, pause):
     began = time.time()
 
@@ -108,6 +110,7 @@ def test_order_and_pause_are_right_if_the_candidate_responds_slowly(page, case, 
     expect(page.locator("table.elections td.number")).to_have_text(pause)
 
 
+@pytest.mark.nightly
 def test_long_election_after_a_restart_has_a_short_timeline_and_a_minimum_duration(page):
     attempts = "".join(f"{at} pre_vote node2 1, " for at in range(0, 5_000, 500))
     told = record(None, attempts + "4510 vote node2 2, 4520 elected node2 2, 4530 committed node2 2", 4530)
@@ -141,6 +144,7 @@ def kill_leader(cluster: Cluster, group: str, nodes: list[str]) -> tuple[str, st
     return old, records[0]["leader"], records[0]["term"], length_ms
 
 
+@pytest.mark.nightly
 def test_pause_after_the_kill_of_the_cache_leader_is_what_a_client_measures(page, site):
     page.goto("/")
     old = site.leader("cache")

@@ -25,6 +25,7 @@ def click(page, name):
     page.get_by_role("button", name=name, exact=True).click()
 
 
+@pytest.mark.nightly
 def test_list_is_paged_from_either_end_and_from_any_row(page, client):
     client.rpush("table", *(f"job-{number}" for number in range(2500)))
     client.rpush("table-2", "first", "last")

@@ -23,6 +23,7 @@ def recorded(site):
     wait_until(lambda: samples() >= 2, timeout_seconds=30)
 
 
+@pytest.mark.nightly
 def test_queue_shows_what_happened_before_the_page_was_opened(page, recorded):
     page.goto("/#/queues?queue=charted")
 
@@ -39,6 +40,7 @@ def test_lock_shows_the_longest_record_and_since_when(page, recorded):
     expect(page.get_by_text("Recorded by node1 since")).to_be_visible()
 
 
+@pytest.mark.nightly
 def test_prefix_of_the_list_has_a_history(page, recorded):
     page.goto("/#/cache?prefix=charted:")
 
@@ -67,6 +69,7 @@ def test_first_look_at_a_lock_starts_its_recording(page):
     expect(page.get_by_role("figure")).to_contain_text("holding 0", timeout=20_000)
 
 
+@pytest.mark.nightly
 def test_lock_is_shown_without_its_history_if_the_nodes_are_too_old(page):
     replace_responses(page, lambda node, name, body: error_of("no_such_route") if name == "lock.history" else None)
     page.goto("/#/locks?key=nightly")

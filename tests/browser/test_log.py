@@ -80,6 +80,7 @@ def test_node_that_is_far_behind_is_compared_with_the_others_at_its_own_last_ent
     wait_for_row(page, "5,000", "no entry", "T2 put commit, applied", "T2 put commit, applied")
 
 
+@pytest.mark.nightly
 def test_overwritten_entry_stays_visible_and_descriptions_stay_text(page):
     """The six terms have all colours, so their contrast is checked too."""
     lost = {"index": 7, "term": 1, "description": f"{SCRIPT}\u202e"}
@@ -97,6 +98,7 @@ def test_overwritten_entry_stays_visible_and_descriptions_stay_text(page):
     page.wait_for_function(is_whole, arg=description.element_handle())
 
 
+@pytest.mark.nightly
 def test_older_release_and_failed_update_are_explained(page):
     log = PreparedLog(3, 3, {1: 1})
     logs = {"node1": log, "node2": log, "node3": error_of("no_such_route")}
@@ -143,6 +145,7 @@ def test_nine_nodes_scroll_within_their_card_on_a_phone(page):
     check_on_all_screens(page)
 
 
+@pytest.mark.nightly
 def test_logs_are_requested_only_while_somebody_can_see_them_change(page):
     """Another request that the page repeats serves as the clock."""
     requests: list[str] = []

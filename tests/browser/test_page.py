@@ -259,6 +259,7 @@ def test_page_offers_only_the_actions_that_the_role_allows(page, role, offered):
     assert found - {"Close", "Next page", "▸"} == offered
 
 
+@pytest.mark.nightly
 def test_snippets_use_https_if_the_nodes_have_tls(page, browser, tmp_path):
     page.goto("/#/try")
     expect(page.get_by_text(re.compile(r"http://\S+/lock/acquire"))).to_be_visible()

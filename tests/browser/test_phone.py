@@ -61,6 +61,7 @@ def long_names(site: Cluster) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("view", VIEWS)
+@pytest.mark.nightly_except("cluster", "queues")
 def test_no_table_is_cut_off(page, view):
     page.set_viewport_size(PHONE)
     page.goto(f"/#/{view}")
@@ -70,6 +71,7 @@ def test_no_table_is_cut_off(page, view):
     assert PHONE["width"] == page.evaluate("document.documentElement.scrollWidth")
 
 
+@pytest.mark.nightly
 def test_lists_can_still_be_sorted(page):
     page.set_viewport_size(PHONE)
     page.goto("/#/queues")

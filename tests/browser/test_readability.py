@@ -35,6 +35,7 @@ def test_error_without_a_leader_says_what_the_page_does_and_what_the_person_can_
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("Nothing was changed. Try again later.")
 
 
+@pytest.mark.nightly
 def test_last_column_of_the_queues_is_visible_next_to_the_details(page, site):
     batch = {"queue": "wide-list-of-invoices", "messages": [{"payload": 1}] * 1000}
     ask(site.port("queue1"), "/queue/enq_batch", batch)

@@ -41,6 +41,7 @@ def test_many_results_have_pages(page, site):
     expect(page.get_by_role("main").get_by_role("link")).to_have_text(["20-paged"])
 
 
+@pytest.mark.nightly
 def test_search_continues_if_one_service_refuses_and_another_is_too_old(page):
     def respond(node, operation, body):
         if operation == "cache.lines" and "contains" in body:

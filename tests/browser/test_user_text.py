@@ -17,6 +17,7 @@ FRAME = '  File "/srv/shop/mailer/sending.py", line 41, in send\n    server.deli
 TRACEBACK = f"Traceback (most recent call last):\n{FRAME * 4}{ERROR}\nCheck the address book."
 
 
+@pytest.mark.nightly
 def test_many_dead_letters_fit_on_a_laptop_and_expand_to_their_traceback(page, site, request):
     # Another test of the shared cluster needs its own queue to have the most dead letters.
     request.addfinalizer(lambda: ask(site.port("queue1"), "/queue/delete", {"queue": "tracebacks"}))

@@ -109,8 +109,8 @@ def test_variable_is_set_in_the_syntax_of_the_platform():
     assert assignment("CA", "my certs/ca.pem", "linux") == "export CA='my certs/ca.pem'"
 
 
+@pytest.mark.nightly
 @pytest.mark.cluster
-@pytest.mark.long
 def test_advice_of_make_up_for_a_busy_port_starts_the_cluster(tmp_path):
     offset = free_port_offset("combined")
 

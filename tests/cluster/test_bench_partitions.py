@@ -86,6 +86,7 @@ def isolate_leader(cluster: Cluster, run: Benchmark, group: str, *, at_next_writ
     send(cluster, old, "/admin/heal")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("topology", "rounds"),
     [

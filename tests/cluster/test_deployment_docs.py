@@ -190,6 +190,7 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
             reader.read("security.md", begin=1, end=2)
 
 
+@pytest.mark.nightly
 @needs_loopback_range
 def test_documented_separated_topology_serves_all_services_through_one_address(tmp_path):
     offset = free_port_offset("separated")

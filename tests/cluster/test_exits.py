@@ -63,8 +63,8 @@ def test_a_failed_sync_ends_a_node_with_advice_and_loses_no_acknowledged_write(n
     assert clients.missing(nodes.port(victim)) == []
 
 
+@pytest.mark.nightly
 @pytest.mark.cluster
-@pytest.mark.long
 def test_an_end_by_a_signal_leaves_a_reason(nodes):
     """SIGPIPE and SIGHUP do not end a node."""
     nodes.start(*NODES)

@@ -7,8 +7,8 @@ from tests.cluster.experiments import EXPERIMENTS, matches, run_in_sh, steps_of
 from tests.cluster.tools import free_port_offset
 
 
+@pytest.mark.nightly
 @pytest.mark.cluster
-@pytest.mark.long
 def test_experiments_have_the_outcomes_that_the_page_shows(tmp_path):
     with shell_for_make(tmp_path, free_port_offset("separated"), "separated") as reader:
         reader.type("make up")

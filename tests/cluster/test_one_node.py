@@ -180,6 +180,7 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
         assert node.process.wait(timeout=30) == 0
 
 
+@pytest.mark.nightly
 def test_node_with_a_changed_id_names_the_id_of_its_data(tmp_path):
     with start(tmp_path) as node:
         port = node.port

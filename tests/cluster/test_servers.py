@@ -72,6 +72,7 @@ def test_damaged_node_is_repaired_from_its_own_environment(tmp_path):
         assert servers.ask("n3", "/lock/status?key=A")["holders"][0]["token"] == token
 
 
+@pytest.mark.nightly
 def test_empty_nodes_start_from_a_backup_once(tmp_path):
     with Servers(tmp_path, replace_empty="true", body_bytes_max="4096", value_bytes_max="4000") as servers:
         servers.start(*FIRST)

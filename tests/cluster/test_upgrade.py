@@ -37,6 +37,7 @@ def versions(cluster: Cluster) -> set[int]:
     return {each["version"] for port in cluster.ports() for each in call(port, "/status")[1]["groups"].values()}
 
 
+@pytest.mark.nightly
 def test_new_operation_works_after_all_nodes_upgrade_and_downgrade_is_rejected(cluster):
     wait_until(lambda: versions(cluster) == {KNOWN})
     for node_id in NODES[:2]:

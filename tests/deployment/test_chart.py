@@ -36,6 +36,7 @@ def chart(values, release="mufakat", *words):
 
 
 @topologies
+@pytest.mark.nightly_except("combined")
 def test_resources_are_valid_for_kubernetes(topology):
     for each in chart(f"topology={topology},{EVERYTHING}"):
         if each["kind"] not in ("Certificate", "PodMonitor", "PrometheusRule"):
@@ -44,6 +45,7 @@ def test_resources_are_valid_for_kubernetes(topology):
 
 
 @topologies
+@pytest.mark.nightly_except("combined")
 def test_helm_can_take_over_the_resources_of_kustomize(topology):
     """Kubernetes rejects a change of these fields, and other differences would be a drift."""
     ours, theirs = chart(f"topology={topology}"), rendered(topology)
@@ -58,6 +60,7 @@ def test_helm_can_take_over_the_resources_of_kustomize(topology):
 
 
 @topologies
+@pytest.mark.nightly_except("combined")
 def test_second_release_in_a_namespace_shares_no_name_and_no_pod(topology):
     first, second = (chart(f"topology={topology},{EVERYTHING}", release) for release in ("mufakat", "shop"))
 

@@ -68,6 +68,7 @@ def test_one_failure_is_followed_by_one_shared_run():
 
 
 @pytest.mark.parametrize("seconds", [2, 8])
+@pytest.mark.nightly_except("2")
 def test_callers_do_not_queue_while_the_tag_keeps_being_invalidated(seconds):
     async def prepare(mk, _):
         async def invalidate():
@@ -95,6 +96,7 @@ def test_callers_do_not_queue_at_a_full_cache():
     assert took < 2
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seconds", [35, pytest.param(290, marks=pytest.mark.nightly)])
 def test_slow_function_runs_once(seconds):
     took, outcomes = crowd(lasting(seconds), required=seconds > 60)
@@ -103,6 +105,7 @@ def test_slow_function_runs_once(seconds):
     assert took < seconds + 1
 
 
+@pytest.mark.nightly
 def test_lease_survives_a_rolling_restart():
     async def prepare(_, nodes):
         async def restart():
@@ -117,6 +120,7 @@ def test_lease_survives_a_rolling_restart():
 
 
 @pytest.mark.parametrize(("lease", "bound"), [(None, 300), (5, 5), (50, 50)])
+@pytest.mark.nightly_except("5-5")
 def test_hanging_function_loses_its_lease_at_the_bound(lease, bound):
     began = []
 
@@ -276,6 +280,7 @@ asyncio.run(mufakat.connect(sys.argv[1]).cache().get_or_set(sys.argv[2], load, r
 
 
 @pytest.mark.parametrize("is_plain_http", [False, True])
+@pytest.mark.nightly_except("False")
 async def test_lease_ends_soon_after_its_process_is_killed(node, proxy, other, key, tmp_path, is_plain_http):
     load = lasting(4)
     with ExitStack() as stack:

@@ -127,6 +127,7 @@ async def test_move_continues_under_a_new_leader(cluster, mk):
     assert not await letters.cancel_move(move.id)
 
 
+@pytest.mark.nightly
 @simulated
 async def test_weekly_message_arrives_every_monday_at_eight(cluster, mk):
     """The leader is killed before the first Monday, and all nodes restart before the second Monday."""

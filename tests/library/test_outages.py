@@ -51,6 +51,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize(("fault", "at"), [*((each, 5) for each in FAULTS), ("outage", 3410), ("outage", 3595)])
+@pytest.mark.nightly_except("kill-5", "outage-3595")
 def test_waiters_keep_their_order(fault, at):
     async def story(nodes):
         order = []
@@ -108,6 +109,7 @@ def test_long_wait_ends_at_its_limit_and_cancellation_leaves_the_wait_list():
 
 
 @pytest.mark.parametrize("timeout", [2, 5, 10])
+@pytest.mark.nightly_except("5")
 def test_write_without_a_majority_is_reported_as_not_done(timeout):
     async def story(nodes):
         for node in nodes.nodes[:2]:
@@ -137,6 +139,7 @@ def test_write_that_a_leader_has_appended_stays_unknown():
 
 
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.nightly_except("kill", "cut")
 def test_watch_continues_after_a_fault_without_repeating_an_event(fault):
     async def story(nodes):
         async with mufakat.connect(nodes.addresses) as mk:

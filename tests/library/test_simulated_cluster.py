@@ -61,6 +61,7 @@ async def test_message_delayed_by_ten_hours_arrives_on_time(nodes, mk, when):
 
 @pytest.mark.parametrize("fault", ["none", *(pytest.param(each, marks=pytest.mark.long) for each in FAULTS)])
 @simulated
+@pytest.mark.nightly_except("none", "kill")
 async def test_idle_day_needs_few_simulation_events(nodes, fault):
     """`services.simulation.skipping` must know each periodic task of a node, or that task is simulated all day."""
     before = nodes.world.loop.events
@@ -72,6 +73,7 @@ async def test_idle_day_needs_few_simulation_events(nodes, fault):
     assert nodes.world.loop.events - before < 30_000
 
 
+@pytest.mark.nightly
 @simulated
 async def test_scheduled_messages_arrive_on_time_at_a_small_constant_cost(nodes, mk):
     """Regression: each due time simulated 0.6 s of heartbeats, and left a cancelled timer that slowed all skips."""
@@ -143,6 +145,7 @@ async def test_nodes_can_fail_and_recover(nodes, mk):
     await nodes.mend()
 
 
+@pytest.mark.nightly
 @simulated
 async def test_resumed_hosts_keep_their_timer_interval(nodes):
     """Time was skipped while the hosts were suspended. A node with late timers would not start an election."""

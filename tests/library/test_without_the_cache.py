@@ -208,6 +208,7 @@ def no_json(_: str) -> Any:
 
 @pytest.mark.long
 @pytest.mark.parametrize("load", [too_long, no_json])
+@pytest.mark.nightly_except("stream-too_long", "http-no_json")
 async def test_value_that_the_cache_rejects_is_still_returned(load, mk, key, caplog):
     """Regression: the caller got an error although the value had been computed."""
     expected = await load(key)

@@ -119,6 +119,7 @@ def files_in(package: Path) -> list[str]:
         return sorted(archive.getnames())
 
 
+@pytest.mark.nightly
 def test_a_clone_without_symbolic_links_builds_the_same_wheel(clone, wheels, tmp_path):
     """On Windows, git checks out the links in `mufakat_server/` as text files."""
     run("git", "clone", "--quiet", "--config", "core.symlinks=false", clone, "windows", cwd=tmp_path)
@@ -241,6 +242,7 @@ def test_an_editable_installation_of_a_clone_has_the_command(clone, tmp_path):
     assert "mufakat-server, version" in run(mufakat, "--version", cwd=tmp_path)
 
 
+@pytest.mark.nightly
 def test_an_editable_installation_exposes_only_the_public_packages(clone, tmp_path):
     """Without `__init__.py`, the application's `services` would lose against any `services` on Python's path.
     Python 3.11 reads `.pth` files in the encoding of the locale."""
@@ -272,6 +274,7 @@ def test_the_installed_packages_pass_the_checks_of_a_release(cluster, clone, lib
     assert "aiohttp" in [each.name for each in dependencies_in(both)]
 
 
+@pytest.mark.nightly
 def test_modules_have_the_same_names_in_a_wheel_an_editable_install_and_a_clone(both, tmp_path):
     """The server must not import the application's `common`, `raft` and `services`."""
     files = (path for name in SERVER_PACKAGES for path in (ROOT / name).rglob("*.py"))
@@ -338,6 +341,7 @@ def test_rate_limiters_can_use_scripts_on_an_installed_cluster(language, cluster
     check_limits(make_limiter(language, tmp_path / language), ports, lambda: None)
 
 
+@pytest.mark.nightly
 def test_the_installed_command_writes_a_backup_and_restores_it(both, cluster, tmp_path):
     mufakat, backup, data = both / "bin" / "mufakat", tmp_path / "lock.backup", tmp_path / "node1"
     run(mufakat, "lock", "acquire", "backed-up", cwd=cluster.folder, **HERE)

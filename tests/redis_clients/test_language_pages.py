@@ -52,6 +52,7 @@ def master_of(cluster):
     )
 
 
+@pytest.mark.nightly
 @pytest.mark.cluster
 def test_redis_py_leaves_a_frozen_master_and_repeats_nothing_in_a_rolling_restart(combined, tmp_path):
     master = master_of(combined)

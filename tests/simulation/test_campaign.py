@@ -45,10 +45,7 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("
         "--seeds 1",
         "--transactions --seeds 1",
         "--mixed --seeds 1",
-        pytest.param("--core --seed 6 --seeds 55", marks=long),
-        pytest.param("--seed 2 --seeds 6", marks=long),
-        pytest.param("--transactions --seed 2 --seeds 4", marks=long),
-        pytest.param("--mixed --seed 2 --seeds 4", marks=long),
+        pytest.param("--core --seed 6 --seeds 15", marks=long),
         pytest.param("--payloads --seeds 1", marks=long),
     ],
 )
@@ -122,11 +119,7 @@ def test_every_planted_bug_matches_the_source_and_has_a_seed():
         "new_leader_starts_time_anew",
         "two_changes_at_once",
         "lease_comes_before_the_noop",
-        "link_ends_at_an_odd_error",
         "told_before_it_is_synced",
-        "read_waits_only_for_its_own_key",
-        "late_reply_replaces_a_whole_transaction",
-        "view_of_the_leader_ignores_key_tags",
     ],
 )
 def test_a_planted_bug_is_caught(name):

@@ -130,6 +130,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("group", REQUESTS)
+@pytest.mark.nightly_except("cache")
 def test_only_requests_with_a_deadline_wait_for_a_slow_group(group):
     with cluster((group,)) as world:
         slow_down(world)

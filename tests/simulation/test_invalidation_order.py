@@ -88,6 +88,7 @@ def test_a_change_of_a_key_invalidates_its_key_tag_for_the_commands_around_it(wo
     ],
     ids=["SET", "RPUSH", "no deletion"],
 )
+@pytest.mark.nightly_except("SET-*", "*-script")
 def test_a_deletion_rejects_a_fill_even_if_the_key_is_written_again(world, way, commands, is_stored):
     origin, tag = roles(world)[1], key_tag("user")
 

@@ -88,6 +88,7 @@ def test_a_late_reply_delivers_its_data(world, commands, reply):
     ],
     ids=["SET", "PEXPIRE", "IFEQ", "GET", "script", "script extend", "fence", "MULTI", "MULTI SETNX", "MULTI script"],
 )
+@pytest.mark.nightly_except("*-True", "SET-False")
 def test_a_late_reply_does_not_report_an_expired_lock_as_held(world, commands, reply, is_replaced):
     assert late_replies(world, commands, is_replaced=is_replaced)[-1] == reply
 

@@ -71,6 +71,7 @@ def share_with_lease(settings, round_trip_ms, jitter_ms, *, is_one_node_far, wri
         (200, 0, False, False),
     ],
 )
+@pytest.mark.nightly_except("2-0-False-True", "100-0-True-True")
 def test_default_serves_as_many_local_reads_as_long_leases(round_trip_ms, jitter_ms, is_one_node_far, writes):
     default, fixed = (
         share_with_lease(settings, round_trip_ms, jitter_ms, is_one_node_far=is_one_node_far, writes=writes)

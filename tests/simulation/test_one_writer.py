@@ -35,6 +35,7 @@ MOMENTS = {
 
 @pytest.mark.parametrize("fault", ["kill", "freeze", "stop"])
 @pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.nightly_except("*-kill", "decided-*")
 def test_a_large_commit_runs_once_and_keeps_its_reply_when_the_leader_fails(world, moment, fault):
     leader, origin, third = roles(world)
 

@@ -77,6 +77,7 @@ def test_first_reads_after_an_outage_see_expired_values_and_held_locks(world, fa
 
 
 @pytest.mark.parametrize("pause_s", [0.3, 2, 2.6, 2.9, 30])
+@pytest.mark.nightly_except("0.3", "30")
 def test_pauses_of_the_whole_host_keep_the_leader_and_age_values(world, pause_s):
     state = world.leader("cache").context.nodes["cache"].core.state
     term, written_us = state.term, world.loop.now_us
@@ -122,6 +123,7 @@ def test_elections_and_clock_jumps_count_neither_now_nor_in_a_later_outage(world
 
 @pytest.mark.parametrize("name", ["n1", "n2", "n3"])
 @pytest.mark.parametrize("error_us", [DAY_US, -DAY_US])
+@pytest.mark.nightly_except("*-n1")
 def test_one_wrong_clock_at_a_restart_is_outvoted(world, name, error_us):
     ask(world, ("SET", "k", 1))
     world.nodes[name].wall_beginning_us += error_us

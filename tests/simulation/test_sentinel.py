@@ -152,6 +152,7 @@ def switches(heard):
 
 
 @pytest.mark.parametrize("seconds", [0.9, 0.97, 1.04, 1.11, 1.18])
+@pytest.mark.nightly_except("0.97", "1.11")
 def test_a_master_that_changes_after_a_short_stall_is_announced(world, seconds):
     heard = listen(world, "n3", AGREED_NAME)
 

@@ -94,6 +94,7 @@ def test_read_of_a_cached_and_an_uncached_key_is_atomic(world, protocol):
 
 
 @pytest.mark.parametrize("count", ["#redis.call('keys', 'seat:*')", "redis.call('dbsize')"], ids=["KEYS", "DBSIZE"])
+@pytest.mark.nightly_except("KEYS")
 def test_scripts_that_count_keys_and_create_a_key_run_one_after_another(world, count):
     script = f"local n = {count} redis.call('set', KEYS[1], n) return n"
 

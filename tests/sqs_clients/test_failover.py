@@ -20,6 +20,7 @@ def failures(results: list[Result]) -> list[Result]:
     return [each for each in results if not each.is_good or each.repeated or each.errors]
 
 
+@pytest.mark.nightly
 @pytest.mark.cluster
 def test_both_proxies_leave_a_frozen_leader(combined, tmp_path):
     with sqs_clients(combined, tmp_path, [f"SQS Python, {proxy}" for proxy in PROXIES]) as clients:

@@ -17,7 +17,7 @@ import pytest
 
 import mufakat.sync
 from tests.cluster.tools import ROOT, wait_until
-from tests.released import since
+from tests.released import NEWEST, since
 from tests.released.checkout import check_out
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("node_in_environment"), pytest.mark.long]
@@ -89,6 +89,7 @@ def next_line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline() if select.select([process.stdout], [], [], 30)[0] else ""
 
 
+@pytest.mark.nightly_except("None", NEWEST)
 def test_waiting_lock_run_starts_its_command(clone_and_change, mk, name):
     clone, change = clone_and_change
     held = mk.lock(name).acquire()
@@ -101,6 +102,7 @@ def test_waiting_lock_run_starts_its_command(clone_and_change, mk, name):
         assert ("ran\n", 0) == (process.communicate(timeout=60)[0], process.returncode)
 
 
+@pytest.mark.nightly_except("None", NEWEST)
 def test_queue_run_starts_further_commands(clone_and_change, mk, name):
     """The first command stays running, so the second needs a new guard."""
     clone, change = clone_and_change
@@ -127,6 +129,7 @@ def test_other_waits_for_a_lock_end_without_their_files(line, tmp_path, mk, name
 
 
 @pytest.mark.parametrize("line", ["watch --json", "top --json", "cache watch {} --json"])
+@pytest.mark.nightly_except("watch --json")
 def test_live_views_continue_without_their_files(line, tmp_path, mk, name):
     clone = Clone(tmp_path / "clone")
     with clone.running(line.format(name)) as process:

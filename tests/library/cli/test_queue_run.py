@@ -41,6 +41,7 @@ def test_a_command_is_run_for_each_message(node, key):
 @pytest.mark.parametrize(
     "told", [signal.SIGTERM, signal.SIGHUP, pytest.param(signal.SIGINT, marks=pytest.mark.nightly)]
 )
+@pytest.mark.nightly_except("15")
 def test_signalled_worker_requeues_its_message(node, key, told):
     """The message is requeued immediately, and the children of the command are ended too."""
     with mufakat.sync.connect(node) as mk:

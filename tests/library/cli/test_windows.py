@@ -26,6 +26,7 @@ main()
 @pytest.mark.long
 @pytest.mark.parametrize("entry", ["mufakat_cli.entry", "mufakat_server.services.cli.entry"])
 @pytest.mark.parametrize(("key", "value"), [("a$$b", "%MUFAKAT_NODES% $MUFAKAT_NODES 100%%"), ("~", "*.csv")])
+@pytest.mark.nightly_except("*-mufakat_cli.entry")
 def test_keys_and_values_arrive_unchanged(node, node_in_environment, tmp_path, monkeypatch, entry, key, value):
     monkeypatch.setenv("USERPROFILE", r"C:\Users\ana")
     (tmp_path / "users.csv").touch()

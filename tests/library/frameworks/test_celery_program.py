@@ -17,7 +17,6 @@ from tests.cluster.tools import Cluster
 from tests.library.adapters import addresses_of
 from tests.library.brokers import BROKERS, redis_server, url_of
 from tests.library.frameworks.celery_runs import EXPECTED, PROGRAM, result_of, run_everything, start_sender, worker
-from tests.tiers import needs_redis
 
 pytestmark = pytest.mark.cluster
 
@@ -46,13 +45,11 @@ def redis_port_of(cluster: Cluster) -> int:
     return redis_port(cluster.backend.cluster, cluster.backend.topology.nodes[0])
 
 
-@needs_redis
-@pytest.mark.long
-def test_celery_program_has_equal_results_on_mufakat_and_on_redis(install):
-    on_mufakat, on_redis = run_everything(install("mufakat")), run_everything(install("redis"))
-
-    assert on_redis == on_mufakat
-    assert EXPECTED == on_mufakat
+@pytest.mark.nightly
+@pytest.mark.parametrize("broker", BROKERS)
+def test_celery_program_has_equal_results_on_mufakat_and_on_redis(install, broker):
+    """tests/access/test_libraries.py runs the program in `.ci/run`."""
+    assert EXPECTED == run_everything(install(broker))
 
 
 @pytest.mark.nightly

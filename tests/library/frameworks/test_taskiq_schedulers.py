@@ -132,6 +132,7 @@ def app(monkeypatch) -> Iterator[Application]:
         pytest.param({"interval": timedelta(minutes=2)}, 4, id="long interval", marks=NEEDS_INTERVALS),
     ],
 )
+@pytest.mark.nightly_except("cron", "time", "interval")
 def test_schedulers_that_start_and_die_at_any_second_send_each_occurrence_once(app, schedule, expected):
     async def story() -> int:
         lives = [(5.5, 130.5), (23.5, 419.5), (100.5, 200.5), (400.5, 419.5)]

@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 
-import mufakat.testing
-from tests.cluster.tools import free_port, wait_until
-from tests.library.adapters import Process
+from tests.cluster.tools import GROUPS, free_port, kill_process_of, running_cluster, wait_until
+from tests.library.adapters import Process, addresses_of
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -27,7 +26,6 @@ HOSTS = {
     "multiprocessing-fork": ("", "fork"),
     "multiprocessing-spawn": ("", "spawn"),
 }
-AT_NIGHT = ("gunicorn-gevent-preload", "celery-gevent", "multiprocessing-spawn")
 
 
 def is_listening(port: int) -> bool:
@@ -35,9 +33,8 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-@pytest.mark.parametrize(
-    "host", [pytest.param(each, marks=[pytest.mark.nightly] if each in AT_NIGHT else []) for each in HOSTS]
-)
+@pytest.mark.parametrize("host", HOSTS)
+@pytest.mark.nightly_except("gunicorn-preload")
 def test_application_survives_leader_kills(host, tmp_path):
     port = free_port()
     server, target = (each.format(port=port, url=f"http://127.0.0.1:{port}") for each in HOSTS[host])
@@ -53,17 +50,18 @@ def test_application_survives_leader_kills(host, tmp_path):
         before = ordered()
         wait_until(lambda: ordered() > before, timeout_seconds=90)
 
-    with mufakat.testing.cluster() as nodes, ExitStack() as stack:
+    with running_cluster(tmp_path / "home") as nodes, ExitStack() as stack:
         # A host name needs a lookup, which uses threads.
-        addresses = ",".join(nodes.addresses).replace("127.0.0.1", "localhost")
+        addresses = addresses_of(nodes).replace("127.0.0.1", "localhost")
         environ = {"SHOP_NODES": addresses, "PYTHONPATH": str(Path(__file__).parent), "HOME": str(tmp_path)}
         outputs = [stack.enter_context(Process(tmp_path, *server.split(), environ=environ))] if server else []
         wait_until(lambda: "http" not in target or is_listening(port), timeout_seconds=60)
         customers = stack.enter_context(Process(tmp_path, "python", "-m", "customers", target, environ=environ))
         wait_for_a_round()
         priced = len(lines("priced"))
-        for group in mufakat.testing.GROUPS:
-            killed = nodes.kill_leader(group).old
+        for group in GROUPS:
+            killed = nodes.leader(group)
+            kill_process_of(nodes, killed)
             wait_for_a_round()
             nodes.start(killed)
         (tmp_path / "closed").touch()

@@ -76,6 +76,7 @@ def run(program: str, node: str, key: str) -> str:
 
 @pytest.mark.parametrize("order", ["patched_first", pytest.param("imported_first", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("case", GREENLETS)
+@pytest.mark.nightly_except("exclude_*", "keep_their_lock_*", "continue_after_a_fork-*")
 def test_greenlets(case, order, node):
     start = PATCH + CONNECT if order == "patched_first" else CONNECT + PATCH
 

@@ -87,6 +87,7 @@ def test_job_that_calls_sys_exit_fails_alone(workers):
 
 
 @kinds(*KINDS, at_night=FRAMEWORKS)
+@pytest.mark.nightly_except("async", "command")
 def test_running_job_finishes_after_sigterm(workers):
     workers.send("running", "wait")
 
@@ -106,6 +107,7 @@ def test_running_job_finishes_after_sigterm(workers):
 
 
 @kinds(*OURS, "taskiq", at_night=["taskiq"])
+@pytest.mark.nightly_except("async", "command")
 def test_job_that_outlasts_the_drain_time_is_requeued_and_uses_no_attempt(workers):
     """Celery has no such limit."""
     workers.send("endless", "wait")

@@ -26,11 +26,13 @@ FORGETS = Bug(
 
 @pytest.mark.parametrize("bootstrap", BOOTSTRAPS)
 @pytest.mark.parametrize("targets", ["a b c", "abc de"])
+@pytest.mark.nightly_except("a b c-majority", "a b c-backup", "abc de-all")
 def test_first_start_completes_after_a_fault_at_any_step(targets, bootstrap):
     assert Search(targets, bootstrap, "first start").run(1, interrupts=True) > 50
 
 
 @pytest.mark.parametrize(("targets", "origin"), [("ab c", "no identity"), ("abc de", "running")])
+@pytest.mark.nightly_except("ab c-no identity")
 def test_no_order_of_three_faults_loses_a_committed_entry(targets, origin):
     assert Search(targets, "majority", origin).run(3) > 100
 
@@ -44,6 +46,7 @@ def test_no_order_of_three_faults_loses_a_committed_entry(targets, origin):
     ],
     ids=["overwritten survivor", "replaced node elects itself", "forgotten evidence"],
 )
+@pytest.mark.nightly_except("overwritten survivor", "forgotten evidence")
 def test_search_finds_the_planted_bug(bug, origin, faults, interrupts, symptom):
     with planted(bug), pytest.raises(Broken, match=symptom):
         Search("ab c", "majority", origin).run(faults, interrupts)

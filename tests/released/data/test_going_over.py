@@ -43,6 +43,7 @@ def check_gone_over(world: World) -> None:
     assert world.failures == []
 
 
+@pytest.mark.nightly_except("snapshot")
 def test_group_stays_at_log_version_0_while_a_member_is_down(world: World) -> None:
     """New operations are rejected and a full queue stays full. All other client operations work."""
     full = asked(world, "/queue/push", {"queue": "full", "payload": 1})
@@ -72,6 +73,7 @@ def test_group_stays_at_log_version_0_while_a_member_is_down(world: World) -> No
     assert asked(world, "/queue/purge", {"queue": "full"})["ok"]
 
 
+@pytest.mark.nightly_except("snapshot")
 def test_log_contains_nothing_that_fc3f489_cannot_read(world: World) -> None:
     """The lease duration and the group identity are set only when no member can return with that release."""
 
@@ -87,6 +89,7 @@ def test_log_contains_nothing_that_fc3f489_cannot_read(world: World) -> None:
     assert before == {("", 0)}
 
 
+@pytest.mark.nightly_except("snapshot")
 def test_backup_at_log_version_0_is_restored_with_the_old_rules(world: World, tmp_path: Path) -> None:
     """A current node writes the backup, but its state is still at log version 0."""
 
@@ -105,6 +108,7 @@ def test_backup_at_log_version_0_is_restored_with_the_old_rules(world: World, tm
     assert queue.settings.dead_ttl_ms == 0
 
 
+@pytest.mark.nightly_except("snapshot")
 def test_disconnected_waiter_is_not_granted_the_lock(world: World) -> None:
     """This must work although log version 0 lacks the command that cancels several waiters."""
     asked(world, "/lock/acquire", {"key": "k", "client_id": "one"})
@@ -126,6 +130,7 @@ async def acquire(world: World, body: dict) -> None:
         pass
 
 
+@pytest.mark.nightly_except("snapshot")
 def test_node_that_joins_before_the_upgrade_uses_log_version_0(world: World) -> None:
     """The new node has an empty disk, so the leader sends it the initial log version."""
     new = world.add_node()

@@ -91,6 +91,7 @@ def test_current_nodes_find_all_stored_data(stored: Folder) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.nightly_except("*-snapshot")
 def test_restored_backup_contains_all_stored_data(stored: Folder) -> None:
     folder, state = stored
     restored = folder / "restored"

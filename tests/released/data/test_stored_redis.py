@@ -30,6 +30,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
 
 
 @archives_of(*since("b5d9ecf4"))
+@pytest.mark.nightly_except("*-snapshot")
 def test_writes_find_the_stored_elements(world: World) -> None:
     expected = {
         "HINCRBY large:hash f599 1": 600,
@@ -49,6 +50,7 @@ def test_writes_find_the_stored_elements(world: World) -> None:
 
 
 @archives_of(*since("8ce8e026"))
+@pytest.mark.nightly_except("*-snapshot")
 def test_stored_key_tags_and_field_expiries_still_work(world: World) -> None:
     expected = {
         "SET source:extended 1": "OK",
@@ -71,6 +73,7 @@ def test_pinned_keys_are_still_not_evicted(world: World) -> None:
 
 
 @archives_of(*since("b5d9ecf4"))
+@pytest.mark.nightly_except("*-snapshot")
 def test_subscribers_of_the_killed_nodes_are_removed(world: World) -> None:
     def tables() -> list[object]:
         return [node.context.nodes["cache"].machine.inner.store.subscriptions.tables for node in world.nodes.values()]

@@ -14,6 +14,7 @@ COUNTED = [case for case in CASES if case.is_counted]
 
 
 @pytest.mark.parametrize("case", [case for case in COUNTED if not case.is_slow], ids=lambda case: case.what)
+@pytest.mark.nightly_except("*9,999 readers wait*", "put 5,000 dead letters back", "commit as many keys*")
 def test_the_most_expensive_entry_is_bounded(case):
     """The cost is counted in instructions, which makes it deterministic."""
     assert case.count(following_max=1).instructions < case.allowance * INSTRUCTIONS_MAX
@@ -34,6 +35,7 @@ def test_each_command_has_a_case():
     assert commands.isdisjoint({SetLimits, RaiseVersion})
 
 
+@pytest.mark.nightly
 def test_a_missing_bound_is_detected(monkeypatch):
     """Planted bug: a single entry processes the whole wait list of a lock."""
     monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1 << 60)

@@ -273,6 +273,7 @@ def _has_gone_by(machine: CacheMachine, time_ms: int) -> bool:
 
 @pytest.mark.parametrize("swept", [0, 2, 1000])
 @pytest.mark.parametrize("walks", [40, pytest.param(500, marks=pytest.mark.nightly)])
+@pytest.mark.nightly_except("40-2")
 def test_state_machine_matches_the_reference_model(walks, swept, monkeypatch):
     """Compares results, lines and leases after each command and restore. An entry sweeps `swept` lines."""
     monkeypatch.setattr(expiry_and_invalidation, "SWEPT_PER_ENTRY_MAX", swept)

@@ -277,7 +277,7 @@ async def _run(seed: int) -> World:
     return world
 
 
-@seeds(10, nightly=30)
+@seeds(3, nightly=37)
 def test_granted_clients_hold_the_lock_and_disconnects_leak_nothing(seed):
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         world = runner.run(_run(seed))

@@ -76,7 +76,7 @@ def test_request_for_several_locks_keeps_all_its_places():
     assert (driver.held_by("b"), driver.line("y")) == (["x", "y"], ["c"])
 
 
-@seeds(10, 200)
+@seeds(3, 207)
 def test_random_commands_never_grant_a_kept_place_and_leave_nothing_behind(seed):
     chance, driver, watched = random.Random(seed), Driver(), {}
     driver.machine.observe("xyz", watched.__setitem__)

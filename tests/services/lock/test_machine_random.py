@@ -24,7 +24,7 @@ def periods_end(monkeypatch) -> None:
 
 
 @pytest.mark.parametrize("joins", [False, True])
-@seeds(10, nightly=20)
+@seeds(3, nightly=27)
 def test_state_machine_matches_the_reference_model(seed, joins):
     """Compares results, event order, state and next due time, with snapshot restores at random points.
 
@@ -42,7 +42,7 @@ def test_state_machine_matches_the_reference_model(seed, joins):
     assert comparison.deadlocks > 0
 
 
-@seeds(12, nightly=28)
+@seeds(3, nightly=37)
 def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeypatch):
     """Each entry sweeps only one hold or waiter, and most holds expire by TTL."""
     monkeypatch.setattr(wait_lists, "SWEPT_PER_ENTRY_MAX", 1)
@@ -56,7 +56,7 @@ def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeyp
     assert comparison.behind > 0
 
 
-@seeds(4, nightly=16)
+@seeds(3, nightly=17)
 def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
     """With one step per entry, the final outcome is unchanged, and restored replicas agree at every step."""
     choose, comparison = random.Random(seed), Comparison()
@@ -83,7 +83,7 @@ def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
     assert split > 0
 
 
-@seeds(4, nightly=16)
+@seeds(3, nightly=17)
 def test_commands_may_arrive_while_waiters_are_left_over(seed, monkeypatch):
     """With one step per entry, requests pass waiters that are only delayed. Every request still gets one outcome."""
     monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1)

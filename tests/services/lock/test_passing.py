@@ -126,7 +126,7 @@ def new_program(choose: random.Random, owner: str) -> Program:
     return Program(owner, requests)
 
 
-@seeds(5, nightly=15)
+@seeds(3, nightly=17)
 def test_programs_that_lock_together_or_in_order_all_finish_in_any_mix(seed):
     """No wait times out. New programs keep arriving, so a starving program would still run at the end."""
     choose, comparison = random.Random(seed), Comparison()

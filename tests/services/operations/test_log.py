@@ -243,6 +243,7 @@ def test_a_dump_does_not_rewrite_a_name_that_looks_like_a_command(tmp_path, monk
 
 
 @pytest.mark.parametrize("archive", sorted(ROOT.glob("*.tar.xz")), ids=lambda path: path.name)
+@pytest.mark.nightly_except("*-snapshot*")
 def test_the_files_of_each_release_are_dumped_from_a_renamed_folder(archive, tmp_path):
     unpacked(archive, tmp_path)
 

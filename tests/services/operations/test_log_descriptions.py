@@ -29,6 +29,7 @@ from mufakat_server.services.queue.moves import commands as moves
 from mufakat_server.services.queue.replicated import commands as queue
 from mufakat_server.services.queue.schedules import commands as schedules
 from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
+from tests.released import NEWEST
 from tests.released.data.logs.recording import FOLDER, read
 
 #: These stand in every field that must not be shown.
@@ -290,6 +291,7 @@ def recorded_commands(name: str) -> Iterator[bytes]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(path.name for path in FOLDER.glob("*.msgpack.xz")))
+@pytest.mark.nightly_except(f"{NEWEST}-*")
 def test_the_commands_of_each_release_are_described_with_their_group(name):
     group = name.partition("-")[2].partition(".")[0]
 

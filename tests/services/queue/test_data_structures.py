@@ -69,7 +69,7 @@ def test_fraction_of_stale_ids_is_bounded():
     assert [message_id for message_id in drained(fifo) if message_id in live] == sorted(live)
 
 
-@seeds(8, nightly=22)
+@seeds(3, nightly=27)
 def test_pop_skips_at_most_one_chunk_of_stale_ids(seed, monkeypatch):
     """The test removes runs of ids at the head and at random positions, and appends some ids late or twice."""
     monkeypatch.setattr(fifo, "CHUNK_IDS", 8)

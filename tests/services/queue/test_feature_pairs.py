@@ -23,7 +23,7 @@ def test_every_message_is_accounted_for_with_each_pair_of_features(pair, numbers
     assert frozenset(pair) in effects, "both features must have an effect on the same message"
 
 
-@seeds(8, nightly=200)
+@seeds(3, nightly=205)
 def test_every_message_is_accounted_for_with_all_features(seed):
     assert Workload(FEATURES, seed).run().broken == {}
 

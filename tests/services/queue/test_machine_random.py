@@ -59,7 +59,7 @@ def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) ->
     assert held is None or held.held_up == len(waiting)
 
 
-@seeds(12, nightly=12)
+@seeds(3, nightly=21)
 def test_state_machine_matches_the_reference_model(seed, monkeypatch):
     """All results, queue contents and pages of `peek` must be equal, also after time jumps and snapshot restores."""
     if seed % 3 == 0:

@@ -78,6 +78,7 @@ async def hang(_):
 
 
 @pytest.mark.parametrize("stays", [0, 1], ids=["all messages leave", "each file keeps a message"])
+@pytest.mark.nightly_except("each file keeps a message")
 def test_a_follower_that_needs_snapshot_after_snapshot_fills_no_disk(group, stays):
     backlog, leader = group.backlog, group.backlog.replica(group.leader)
     # The leader neither keeps its log for the follower nor throttles the writer.

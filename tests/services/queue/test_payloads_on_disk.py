@@ -51,13 +51,13 @@ def test_the_hash_does_not_depend_on_where_a_node_keeps_the_payloads(backlog):
 
 def test_space_returns_although_some_delayed_messages_remain():
     with backlog_of(0) as backlog:
-        backlog.fill(1000, fields=lambda number: {} if number % 19 else {"delay": 600})
+        backlog.fill(1000, fields=lambda number: {} if number % 19 else {"delay": 60})
         backlog.drain()
         backlog.world.sleep(2)
 
         remaining = range(0, 1000, 19)
         assert backlog.replica("n1").payloads.files.file_bytes < 2 * 1000 * len(remaining) + FILE_BYTES
-        backlog.world.sleep(600)
+        backlog.world.sleep(60)
         assert backlog.drain() == [*map(text, remaining)]
 
 
@@ -109,7 +109,8 @@ def test_a_consumer_that_disconnects_during_the_read_uses_up_no_attempt(backlog)
     assert (delivered["payload"], delivered["delivery"], delivered["receipt"]) == (text(0), 1, "2")
 
 
-def test_retries_get_their_payloads_after_later_snapshots_until_the_key_expires(backlog):
+@pytest.mark.parametrize(("seconds", "is_kept"), [(5, True), pytest.param(605, False, marks=pytest.mark.nightly)])
+def test_retries_get_their_payloads_after_later_snapshots_until_the_key_expires(backlog, seconds, is_kept):
     popped = backlog.ask("/queue/pop", {"queue": "q"}, key="pop")
     delivered = backlog.ask("/queue/deq", {"queue": "q", "visibility": 1000}, key="deq")
     backlog.drain()
@@ -122,8 +123,8 @@ def test_retries_get_their_payloads_after_later_snapshots_until_the_key_expires(
     again = backlog.ask("/queue/deq", {"queue": "q", "visibility": 1000}, key="deq", at="n2")
     assert (delivered["payload"], again["payload"], again["replayed"]) == (text(1), text(1), True)
 
-    backlog.world.sleep(605)
-    assert backlog.replica("n2").machine.payloads.get(1) is None
+    backlog.world.sleep(seconds)
+    assert (backlog.replica("n2").machine.payloads.get(1) is not None) == is_kept
 
 
 def test_writers_slow_down_only_while_a_snapshot_cannot_keep_up():

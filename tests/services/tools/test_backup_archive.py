@@ -65,14 +65,15 @@ def test_stored_archive_of_the_first_format_is_restored(run):
 
 
 @pytest.mark.long
-def test_no_changed_byte_and_no_truncation_loses_a_group_unnoticed(archive):
+@pytest.mark.parametrize("step", [23, pytest.param(1, marks=pytest.mark.nightly)])
+def test_no_changed_byte_and_no_truncation_loses_a_group_unnoticed(archive, step):
     def content():
         return [(each.head, each.checksum) for each in verify_all(archive)]
 
     whole, expected = archive.read_bytes(), content()
-    flips = product(range(len(whole)), (1, 255))
+    flips = product(range(0, len(whole), step), (1, 255))
     changed = (whole[:at] + bytes([whole[at] ^ bits]) + whole[at + 1 :] for at, bits in flips)
-    for data in (*changed, *(whole[:end] for end in range(0, len(whole), 7))):
+    for data in (*changed, *(whole[:end] for end in range(0, len(whole), 7 * step))):
         archive.write_bytes(data)
         try:
             found = content()

@@ -149,6 +149,7 @@ def test_each_entry_has_the_recorded_result_and_state(release: str, name: str, g
 
 @each_group
 @each_log
+@pytest.mark.nightly_except(f"{NEWEST}-*", "*-scripted-*")
 def test_each_recorded_snapshot_restores_and_continues_in_the_same_way(release: str, name: str, group: str) -> None:
     log = log_of(release, group, name)
     indexes = list(log.snapshots)

@@ -14,6 +14,7 @@ READY_MAX = 1_100
 @pytest.mark.parametrize(
     "scenario", [each for each in loop_stall.SCENARIOS if each is not loop_stall.locks_are_listed]
 )
+@pytest.mark.nightly_except("readers_are_granted", "messages_come")
 def test_many_clients_are_served_a_few_per_loop_iteration(scenario, monkeypatch):
     monkeypatch.setattr(loop_stall, "CROWD", CROWD)
 

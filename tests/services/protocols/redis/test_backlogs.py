@@ -212,6 +212,7 @@ TASKS = (
 
 
 @pytest.mark.parametrize("task", TASKS)
+@pytest.mark.nightly_except("bullmq_*", "celery_*", "a_*")
 async def test_a_task_completes_with_the_default_settings(other, task):
     await task(other, 1)
 

@@ -63,7 +63,7 @@ async def compare(seed, connect_ours, connect_theirs, before_batch, is_7_4):
         pytest.param(REDIS_7_4, id="7.4", marks=needs_redis_7_4),
     ],
 )
-@seeds(2, nightly=40)
+@seeds(1, nightly=41)
 async def test_a_cluster_replies_like_redis(redis, tmp_path, seed, program):
     log, nodes, is_7_4 = redis.cluster.log, cycle(redis.ports), program == REDIS_7_4
 

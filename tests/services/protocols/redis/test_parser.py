@@ -153,7 +153,7 @@ def outcomes(parser, packets):
     return [*found, parser.has_input, parser.held_bytes - parser.returned_bytes]
 
 
-@seeds(33, nightly=67)
+@seeds(3, nightly=97)
 def test_the_fast_paths_agree_with_the_normal_parser(seed, monkeypatch):
     random = Random(seed)
     words = {b"": 99, b"word": 500, b"*1": 50, b"$4": 50, b"\r": 50, b"\n": 50, b"a\r\n$1\r\nb": 1, b"x" * 1_500: 1}

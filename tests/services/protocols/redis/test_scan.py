@@ -77,7 +77,7 @@ def test_other_keys_add_no_calls_to_the_scan_of_a_few_keys(monkeypatch):
     assert (len(pages), sum(map(len, pages))) == (11, 30)
 
 
-@seeds(13, nightly=27)
+@seeds(3, nightly=37)
 def test_a_scan_ends_and_misses_no_key_while_keys_change_and_replicas_alternate(monkeypatch, seed):
     random, numbers = Random(seed), count()
     monkeypatch.setattr(keyspace, "SCANNED_MAX", 25)

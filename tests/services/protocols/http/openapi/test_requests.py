@@ -50,9 +50,10 @@ def test_following_a_link_gives_a_successful_request(port, before, after):
 
 
 @pytest.mark.long
-def test_responses_match_the_openapi_document(port):
-    """Generated clients depend on this. The run tries values on both sides of every limit."""
-    done = run(port, "--phases", "examples,coverage", "--generation-deterministic")
+@pytest.mark.parametrize("phases", ["examples", pytest.param("examples,coverage", marks=pytest.mark.nightly)])
+def test_responses_match_the_openapi_document(port, phases):
+    """Generated clients depend on this. The phase `coverage` tries values on both sides of every limit."""
+    done = run(port, "--phases", phases, "--generation-deterministic")
 
     assert done.returncode == 0, done.stdout
 

@@ -93,7 +93,7 @@ def test_rare_records_are_read_and_a_checksum_of_zero_is_not_checked():
     ]
 
 
-@seeds(5, 100)
+@seeds(3, 102)
 @pytest.mark.parametrize("block_bytes", [7, 1 << 20])
 def test_a_file_holds_its_records_exactly(seed, block_bytes, monkeypatch):
     for module in (files, primitives):
