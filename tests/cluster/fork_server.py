@@ -48,11 +48,13 @@ def become_node(connection: int, output: int, lock: int | None = None) -> None:
             report(connection, pid)
             report(connection, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
             os._exit(0)
-    os.setsid()
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environ)
     if lock is not None:
+        # Only the launcher detaches its nodes. The others end with the process group of the tests.
+        os.setsid()
         os.environ[INHERITED_VARIABLE] = str(lock)
 
 
@@ -63,6 +65,8 @@ def report(connection: int, number: int) -> None:
 
 
 if __name__ == "__main__":
+    # After Ctrl-C, the fixtures still wait for the exit codes.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     for name in PRELOADED:
         import_module(name)
     # Otherwise each node's first collection would copy all shared memory.

@@ -28,7 +28,7 @@ def server_for(replica: str) -> socket.socket:
     ours, theirs = socket.socketpair()
     with theirs:
         command = (sys.executable, "-P", Path(__file__).with_name("fork_server.py"))
-        server = subprocess.Popen(command, stdin=theirs, env=NO_PUBLIC_CAS, start_new_session=True)
+        server = subprocess.Popen(command, stdin=theirs, env=NO_PUBLIC_CAS)
     # The server ends itself. Without a return code, Popen would warn that nobody has waited for it.
     server.returncode = 0
     atexit.register(ours.close)

@@ -1,5 +1,6 @@
 """Tests that a forked node behaves like one in a fresh interpreter."""
 
+import os
 import signal
 from pathlib import Path
 
@@ -25,9 +26,10 @@ def test_each_replica_comes_from_an_interpreter_with_its_own_hash_seed(shared):
 
 
 @pytest.mark.parametrize(("sent", "code"), [(signal.SIGTERM, 0), (signal.SIGKILL, -signal.SIGKILL)])
-def test_a_fork_reports_its_exit_code(tmp_path, sent, code):
+def test_a_fork_stays_in_our_process_group_and_reports_its_exit_code(tmp_path, sent, code):
     with start_node(free_node_port(), data_dir=tmp_path) as node:
         assert node.process.poll() is None
+        assert os.getpgid(node.process.pid) == os.getpgrp()
 
         node.process.send_signal(sent)
 

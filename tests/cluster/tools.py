@@ -318,7 +318,7 @@ def mufakat(home: Home, *arguments: str) -> Result:
 
 
 def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
-    """Returns the environment of a node's running process."""
+    """Returns the environment of a stub node. For a fork, /proc shows that of its server."""
     pid = shell.require_backend().processes()[node_id].pid
     pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
     return dict(pair.split("=", 1) for pair in pairs if "=" in pair)

@@ -72,7 +72,7 @@ class Cluster:
             start_node(
                 PORT + number,
                 command=command_of(checkout.resolve()),
-                log=Path(os.devnull),
+                log_level="error",
                 cluster=cluster,
                 cluster_secret="0123456789abcdef0",
                 node_id=node,
