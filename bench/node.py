@@ -60,7 +60,7 @@ class Node:
             if (code := self.process.poll()) is not None:
                 raise ChildProcessError(self._describe(f"has exited with code {code}"))
             if time.monotonic() > give_up:
-                raise TimeoutError(self._describe(f"is not ready after {seconds_max:.0f} s"))
+                raise TimeoutError(self._describe("did not become ready in time"))
             time.sleep(POLL_SECONDS)
 
     def _is_ready(self) -> bool:

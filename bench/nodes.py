@@ -4,13 +4,15 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.node import START_SECONDS_MAX, Node
+from bench.node import Node
 from bench.users import Address
 
+READY_WITHIN_S = 60
 #: The `mufakat` executable of the current virtual environment.
 MUFAKAT = Path(sys.executable).with_name("mufakat")
 
@@ -85,10 +87,11 @@ class Nodes:
         for number in range(len(self.ids)):
             self.start(number)
 
-    def wait_ready(self, numbers: Sequence[int] | None = None, seconds_max: float = START_SECONDS_MAX) -> None:
+    def wait_ready(self, numbers: Sequence[int] | None = None, seconds_max: float = READY_WITHIN_S) -> None:
         """Waits until the given nodes (default: all) are ready. Raises like `Node.wait_ready`."""
+        give_up = time.monotonic() + seconds_max
         for number in range(len(self.ids)) if numbers is None else numbers:
-            self._nodes[number].wait_ready(seconds_max)
+            self._nodes[number].wait_ready(give_up - time.monotonic())
 
     def signal(self, number: int, sent: signal.Signals) -> None:
         self._nodes[number].process.send_signal(sent)

@@ -162,3 +162,4 @@ def test_the_gate_installs_only_locked_packages():
 
     assert "locked=(--quiet --only-binary :all: --require-hashes)" in text
     assert {what.split()[0] for what in installs(text)} == {'"${locked[@]}"'}
+    assert not re.search(r"pip3? (wheel|sync)|\buvx?\b (run|sync|tool)|easy_install|pipx", text)
