@@ -14,6 +14,17 @@ POLL_SECONDS = 0.05
 LOG_LINES_SHOWN = 20
 
 
+def is_ready(port: int, host: str = "127.0.0.1") -> bool:
+    try:
+        with closing(http.client.HTTPConnection(host, port, timeout=5)) as connection:
+            connection.request("GET", "/readyz")
+            response = connection.getresponse()
+            response.read()
+            return response.status == 200
+    except (OSError, http.client.HTTPException):
+        return False
+
+
 class Node:
     """Starts the process at once. A `with` block waits until the node is ready, and kills it at the end.
 
@@ -56,22 +67,13 @@ class Node:
     def wait_ready(self, seconds_max: float = START_SECONDS_MAX) -> None:
         """Raises TimeoutError, or ChildProcessError if the node has exited."""
         give_up = time.monotonic() + seconds_max
-        while not self._is_ready():
+        while not is_ready(self.port, self.host):
             if (code := self.process.poll()) is not None:
                 raise ChildProcessError(self._describe(f"has exited with code {code}"))
             if time.monotonic() > give_up:
                 raise TimeoutError(self._describe("did not become ready in time"))
+            # A node reports its readiness only on request.
             time.sleep(POLL_SECONDS)
-
-    def _is_ready(self) -> bool:
-        try:
-            with closing(http.client.HTTPConnection(self.host, self.port, timeout=5)) as connection:
-                connection.request("GET", "/readyz")
-                response = connection.getresponse()
-                response.read()
-                return response.status == 200
-        except (OSError, http.client.HTTPException):
-            return False
 
     def _describe(self, problem: str) -> str:
         lines = self.log.read_text("utf-8", "replace").splitlines() if self.log else []

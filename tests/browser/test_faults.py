@@ -6,8 +6,9 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
+from bench.node import is_ready
 from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, give_role, press, replace_responses
-from tests.cluster.tools import Cluster, ask, call, is_ready, running_cluster, wait_until
+from tests.cluster.tools import Cluster, ask, call, running_cluster, wait_until
 from tests.helpers import WITHIN_SECONDS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -53,6 +53,7 @@ def test_example_of_an_operation_of_the_node_names_its_own_group(page, site, nod
 
 
 def test_every_path_of_the_document_reaches_its_operation(page):
+    # The script only needs the origin of the node, and Swagger UI takes seconds to load.
     page.goto("/livez")
 
     statuses = page.evaluate(TRY_ALL)

@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from mufakat_server.services.tools.launcher.home import Home
-from tests.cluster.tools import NO_PUBLIC_CAS, ROOT, kill_nodes_of
+from tests.cluster.forks import NO_PUBLIC_CAS
+from tests.cluster.tools import ROOT, kill_nodes_of
 
 #: Timeout of one command. `make up` fails after 90 seconds without progress.
 COMMAND_SECONDS_MAX = 100.0

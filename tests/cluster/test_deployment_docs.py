@@ -19,13 +19,14 @@ import redis
 import yaml
 
 import mufakat.sync
+from bench.node import is_ready
 from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.cli.node_settings import take_env_file
 from mufakat_server.services.tools.launcher.access import own_address
 from mufakat_server.services.tools.launcher.backends.containers import OTHER_VOLUMES
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from tests.cluster.doc_runner import DocRunner
-from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, is_ready, wait_until
+from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, wait_until
 from tests.helpers import code_blocks
 from tests.tiers import needs_loopback_range
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.node import is_ready
 from mufakat_cli import connection as asking
 from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
@@ -21,7 +22,7 @@ from mufakat_server.services.tools.launcher.errors import Conflict
 from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from mufakat_server.services.tools.launcher.processes import holder
 from mufakat_server.services.tools.launcher.topology import COMBINED, Node
-from tests.cluster.tools import NODES, STUB, call, free_port_offset, is_ready, mufakat, running, states, wait_until
+from tests.cluster.tools import NODES, STUB, call, free_port_offset, mufakat, running, states, wait_until
 
 pytestmark = pytest.mark.long
 

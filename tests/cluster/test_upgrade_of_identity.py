@@ -5,9 +5,10 @@
 
 import pytest
 
+from bench.node import is_ready
 from mufakat_server.raft.storage.reading import read_directory
 from tests.cluster.servers import Servers
-from tests.cluster.tools import COMMAND, is_ready, wait_until
+from tests.cluster.tools import COMMAND, wait_until
 from tests.released.checkout import check_out, command_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

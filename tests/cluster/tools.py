@@ -214,13 +214,6 @@ def patched_cluster(folder: Path, module: str) -> AbstractContextManager[Cluster
     return running_cluster(folder, {"PYTHONPATH": str(ROOT)}, serve_command=command)
 
 
-def is_ready(port: int) -> bool:
-    try:
-        return call(port, "/readyz")[0] == 200
-    except (OSError, http.client.HTTPException):
-        return False
-
-
 def reasons(port: int) -> dict[str, str]:
     """Returns the reasons why the node is not ready, by group."""
     status, answer = call(port, "/readyz")

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 import yaml
 
+from bench.node import is_ready
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.settings.variable_names import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.tools.launcher.backends.compose_files import port_variable
@@ -15,7 +16,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import Launcher
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.topology import REDIS_PORT, TOPOLOGIES
 from tests.cluster.partition_cases import COMPOSE_CASES
-from tests.cluster.tools import call, free_port_offset, is_ready, served, wait_until
+from tests.cluster.tools import call, free_port_offset, served, wait_until
 from tests.docker.conftest import ENVIRON
 
 pytestmark = pytest.mark.docker

@@ -8,4 +8,5 @@ from tests.cluster import forks
 for replica in ("1", "2", "3"):
     forks.server_for(replica)
 local.spawn = forks.spawn
+# Otherwise the first garbage collection of each command would copy all shared memory.
 gc.freeze()

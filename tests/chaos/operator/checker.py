@@ -15,10 +15,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from bench.node import is_ready
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.backup import verify_backup
 from tests.chaos.operator.world import TOPOLOGY, Command, World, wait
-from tests.cluster.tools import GROUPS, call, is_ready
+from tests.cluster.tools import GROUPS, call
 
 #: `status` must reflect the start or the death of a node within this time.
 SEEN_SECONDS_MAX = 8.0

@@ -13,11 +13,12 @@ import subprocess
 import time
 from pathlib import Path
 
+from bench.node import is_ready
 from tests.chaos.operator.actions import Action
 from tests.chaos.operator.checker import check_world, files_below, status_of
 from tests.chaos.operator.healing import check_no_lost_writes, heal
 from tests.chaos.operator.world import ADDED, TOPOLOGY, World, wait
-from tests.cluster.tools import GROUPS, is_ready
+from tests.cluster.tools import GROUPS
 
 #: A node must exit within this time after its data directory was deleted.
 ENDS_SECONDS_MAX = 15.0

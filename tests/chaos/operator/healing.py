@@ -7,10 +7,11 @@ import re
 import time
 from typing import Any
 
+from bench.node import is_ready
 from tests.chaos.operator.checker import check_world
 from tests.chaos.operator.world import ADDED, World
 from tests.cluster.load import look
-from tests.cluster.tools import GROUPS, is_ready
+from tests.cluster.tools import GROUPS
 
 #: Time limit for healing the cluster.
 HEAL_SECONDS_MAX = 240.0

@@ -12,8 +12,9 @@ from celery import Celery
 from celery.exceptions import NotRegistered
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
+from bench.node import is_ready
 from mufakat import sync
-from tests.cluster.tools import is_ready, wait_until
+from tests.cluster.tools import wait_until
 from tests.library.adapters import BIN, Process, program, run
 from tests.library.brokers import url_of
 
