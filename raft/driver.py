@@ -27,7 +27,7 @@ from .core.raft import RaftCore
 from .core.ready import EMPTY_READY, Persist, Ready
 from .core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
 from .errors import NoQuorum, RaftError
-from .hooks import ServiceHooks, Timing, Withheld
+from .hooks import OPENING_TOPIC, RESTORED_TOPIC, TIMEOUTS_TOPIC, ServiceHooks, Timing, Withheld
 from .peer_messages import Forward, ForwardReply, PeerMessage
 from .requests.deadlines import Deadlines
 from .requests.proposals import Proposals
@@ -35,12 +35,6 @@ from .requests.read_index import ReadIndexClient
 from .requests.withheld_responses import Publisher, ReleaseWaits
 from .state_machine import StateMachineT
 
-#: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
-RESTORED_TOPIC = "raft.restored"
-#: Event topic: the election timeout has changed. The body is `Timeouts.factor`.
-TIMEOUTS_TOPIC = "raft.timeouts"
-#: Event topic: this leader has applied the entries of all earlier terms, and has accepted no command yet.
-OPENING_TOPIC = "raft.opening"
 #: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
 #: limit. Each election message waits for one or two turns, so long turns would slow down elections. The limit is
 #: low enough even for a busy host, where a turn takes several times longer.
@@ -76,8 +70,7 @@ class Driver(ABC, Generic[StateMachineT]):
         self.reads = ReadIndexClient(clock_ms, random)
         self.deadlines = Deadlines(core, clock_ms, self.has_majority, self.wake)
         self.released = ReleaseWaits(core, self._want_release)
-        #: Functions that each turn calls with its time. The entries that they append leave in the same turn.
-        self.turn_hooks: dict[Callable[[int], None], None] = {}
+        self._turn_hooks: dict[Callable[[int], None], None] = {}
         #: The last log index that a turn saw, and the time at which that index changed.
         self._last_index = core.log.last_index
         self._grown_ms = clock_ms()
@@ -122,11 +115,9 @@ class Driver(ABC, Generic[StateMachineT]):
         """Returns the error for a timed-out read if this node is still loading its state, otherwise None."""
 
     def has_majority(self) -> bool:
-        """Returns False if this node knows that it cannot reach a majority of the voters."""
         return not isinstance(self.why_no_leader(), NoQuorum)
 
     def unpaused_ms(self) -> int:
-        """Returns the time of the last turn without all pauses. Use it to wait for another node's lease."""
         return self.core.now_ms - self.core.leases.paused_ms
 
     # The steps of a turn
@@ -159,8 +150,8 @@ class Driver(ABC, Generic[StateMachineT]):
             self.reads.ask(core, now_ms)
         if self.service.withheld is not None:
             self._apply_committed(self.service.withheld)
-        if self.turn_hooks:
-            for hook in tuple(self.turn_hooks):
+        if self._turn_hooks:
+            for hook in tuple(self._turn_hooks):
                 hook(now_ms)
         ready = core.take_ready()
         if ready is not EMPTY_READY or self._to_apply or self.reads.count:
@@ -209,8 +200,13 @@ class Driver(ABC, Generic[StateMachineT]):
         self.wake()
 
     def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
-        """Calls `callback` with each event of `topic` after its entry is applied. Returns an unsubscribe function."""
         return self.applier.subscribe(topic, callback)
+
+    def add_turn_hook(self, hook: Callable[[int], None]) -> None:
+        self._turn_hooks[hook] = None
+
+    def remove_turn_hook(self, hook: Callable[[int], None]) -> None:
+        self._turn_hooks.pop(hook, None)
 
     def _feed_messages(self, messages: Sequence[PeerMessage], now_ms: int) -> None:
         for message in messages:

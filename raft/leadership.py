@@ -1,6 +1,7 @@
 """Moves the leadership of a group to another voter (thesis 3.10). `raft.core.transfer` has the protocol.
 
 `hand_over` is for a leader that stops or leaves the group. `transfer` is for an operator, and works on any member.
+`watch_leaderless` reports that the group has had no leader for some time.
 """
 
 import asyncio
@@ -12,13 +13,16 @@ from mufakat_server.common.telemetry.logs import get_logger
 from .config import NodeConfig
 from .core.types import NO_NODE, NodeId, Role
 from .errors import OutcomeUnknown, RaftError, TransferFailed
+from .hooks import LEADERLESS_SECONDS, LEADERLESS_TOPIC
 from .node_view import NodeView
 from .peer_messages import TransferReply, Transport
+from .pulse import Pulse
 
 #: Polling interval while a transfer is in progress. With an event, every role change would have to set it.
 POLL_SECONDS = 0.005
 #: A requested transfer waits for this many election timeouts: for the successor to catch up, to win, and to be heard.
 TRANSFER_TIMEOUTS_MAX = 3
+LEADERLESS_POLL_SECONDS = 0.5
 
 logger = get_logger("raft.leadership")
 
@@ -27,6 +31,9 @@ class Transferring(NodeView, Protocol):
     """The attributes of `RaftNode` that this module uses."""
 
     config: NodeConfig
+    pulse: Pulse
+
+    def has_majority(self) -> bool: ...
 
     def transfer_leadership(self, to: NodeId) -> bool: ...
 
@@ -118,3 +125,17 @@ async def _wait_until(is_done: Callable[[], bool], give_up: float) -> None:
     """Returns when `is_done`, or at the event loop's time `give_up`."""
     while not is_done() and asyncio.get_running_loop().time() < give_up:  # noqa: ASYNC110 - see POLL_SECONDS
         await asyncio.sleep(POLL_SECONDS)
+
+
+async def watch_leaderless(node: Transferring) -> None:
+    """Background task that announces `LEADERLESS_TOPIC`."""
+    state, without_s = node.core.state, 0.0
+    while True:
+        if state.leader != NO_NODE:
+            await node.pulse.wait_until(lambda: state.leader == NO_NODE)
+        await asyncio.sleep(LEADERLESS_POLL_SECONDS)
+        without_s = 0.0 if state.leader != NO_NODE else without_s + LEADERLESS_POLL_SECONDS
+        # An election takes longer on a busy host.
+        if without_s and without_s >= LEADERLESS_SECONDS * (node.core.timeouts.factor if node.has_majority() else 1):
+            without_s = 0.0
+            node.applier.announce(LEADERLESS_TOPIC, node.why_no_leader())

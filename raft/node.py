@@ -9,7 +9,7 @@ can read its own writes at the node that it wrote through.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -28,10 +28,11 @@ from .core.types import Configuration, Index, NodeId, Role, Term
 from .disk import DiskQueue
 from .driver import Driver
 from .errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
-from .hooks import ServiceHooks, Timing
+from .hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, ENDED_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC, ServiceHooks, Timing
 from .leadership import hand_over, transfer
 from .membership import Membership
 from .message_limits import COMMAND_BYTES_MAX, check_limits
+from .payload_refs import Listed
 from .peer_messages import Beacon, PeerMessage, Transport
 from .post_replies import Posts
 from .pulse import Pulse
@@ -39,6 +40,7 @@ from .queries import Queries
 from .reporting.election_history import ElectionRecords
 from .reporting.state_log import StateLog
 from .reporting.status import NodeStatus, why_no_leader
+from .requests.appending import Appender
 from .requests.flow_control import SMALL_BYTES_MAX, LargeCommands
 from .requests.proposals import Proposal
 from .requests.startup_read import StartupRead
@@ -48,26 +50,17 @@ from .state_machine import VERSION_0, StateMachineT
 from .storage import Recovered, Storage
 from .versions import Versions
 
-#: Event topic for `subscribe`: this node stops accepting requests. The body is the error that new requests get.
-CLOSED_TOPIC = "raft.closed"
-#: Event topic: this node runs no more turns. The body is the same error.
-ENDED_TOPIC = "raft.ended"
-#: Event topic: the connection to a peer broke or was refused. The body is the peer's id.
-PEER_LOST_TOPIC = "raft.peer_lost"
-#: Event topic: the group's configuration has changed. The body is the new configuration.
-CONFIGURATION_TOPIC = "raft.configuration"
-#: Event topic: this process has resumed after a pause. The body is the length of the pause in milliseconds.
-PAUSED_TOPIC = "raft.paused"
-#: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
+#: Time limit for a stopping node to run the hooks of `on_stop` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
 #: While this many disk operations are queued, the node drops messages that only wait for earlier writes, such as
 #: replies to heartbeats. A message that needs a new write, such as a vote, is kept.
 DISK_WAITING_MAX = 1_000
+_DISK_FULL = "this node's disk is full; use another node, or free some space"
 _BARRIER = Persist(hard_state=None, entries=())
 
 
 class RaftNode(Driver[StateMachineT]):
-    """One replica of a group. Call `start` inside a running event loop.
+    """One replica of a group, which implements `raft.replica.RaftReplica`. Call `start` inside a running event loop.
 
     Args:
         machine: an empty state machine. The node restores it from the newest snapshot in `storage`, and already
@@ -78,7 +71,6 @@ class RaftNode(Driver[StateMachineT]):
         standing: the ids of the data directory and the group. Without it, the group detects no wiped disk.
     """
 
-    #: True once the state machine contains everything that the group had committed when this node started.
     is_current = False
     #: True if the transport has messages from this turn that were not flushed yet.
     _has_sent = False
@@ -106,7 +98,6 @@ class RaftNode(Driver[StateMachineT]):
         self.config = config
         self.group = config.group
         self.deadlines.limit_ms = config.request_timeout_limit_ms
-        #: The clock for leases and timeouts.
         self.now_ms = clock_ms
         self.disk = disk
         self._transport = transport
@@ -117,7 +108,8 @@ class RaftNode(Driver[StateMachineT]):
         self.snapshotter = Snapshotter(self, storage, transport)
         self.maybe_take_snapshot, self.payloads = self.snapshotter.maybe_take, self.snapshotter.reader
         self.membership = Membership(self, transport)
-        self.queries = Queries(self, transport, self.versions)
+        self.peers = Queries(self, transport, self.versions, self.send)
+        self.leader_log = Appender(core, self.proposals, self.wake, config.request_timeout_ms)
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
         self.admitted = admitted
@@ -138,10 +130,8 @@ class RaftNode(Driver[StateMachineT]):
         #: The last computed time until which this node may serve cached values. Reset to 0 whenever it could change.
         self._serves_until_ms = 0
         self.started_ms = clock_ms()
-        #: The error for new requests after the node has closed; None while it accepts requests.
         self.closed: RaftError | None = None
-        #: Hooks that `stop` runs once the node rejects new requests.
-        self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
+        self._stop_hooks: list[Callable[[], Awaitable[None]]] = []
         self._is_draining = False
         #: True while writes wait for free disk space.
         self.is_disk_full = False
@@ -155,7 +145,7 @@ class RaftNode(Driver[StateMachineT]):
         if service.opening is not None:
             self.core.opens_late, self.core.stop_ms_min = True, service.opening.stop_ms_min
 
-    # Methods for the group's clients
+    # Methods for the service, which `RaftReplica` documents
 
     def propose(
         self,
@@ -167,22 +157,7 @@ class RaftNode(Driver[StateMachineT]):
         deadline_ms: int = 0,
         skip_large_wait: bool = False,
     ) -> Coroutine[Any, Any, Any]:
-        """Proposes `command`. Returns a coroutine that yields the result after this node has applied the command.
-
-        Commands are queued in call order, except that others may overtake a large command
-        (`raft.requests.flow_control`).
-
-        Args:
-            is_cleanup: the command cleans up after a disconnected client, so a stopping node still accepts it.
-            on_undelivered: called with the result if the awaiting task was cancelled but the command was executed.
-            shares: the command may share a log entry with other commands (`raft.requests.proposals`).
-            deadline_ms: the client waits until this time (`raft.requests.deadlines`).
-            skip_large_wait: the command does not wait for earlier large commands.
-
-        Raises:
-            NoLeader, NoQuorum, Overloaded, TooLarge, Stopping, StorageFailed: the command was not executed.
-            OutcomeUnknown: the command may have been executed, or may still be executed later.
-        """
+        """With `skip_large_wait`, the command does not wait for earlier large commands."""
         size = len(command)
         if size > SMALL_BYTES_MAX and not skip_large_wait:
             propose_now = partial(
@@ -197,7 +172,7 @@ class RaftNode(Driver[StateMachineT]):
         if self.closed is not None and not (is_cleanup and self._is_draining):
             future.set_exception(self.closed)
         elif self.is_disk_full:
-            future.set_exception(StorageFailed("this node's disk is full; use another node, or free some space"))
+            future.set_exception(StorageFailed(_DISK_FULL))
         elif size > COMMAND_BYTES_MAX:
             future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
@@ -222,9 +197,13 @@ class RaftNode(Driver[StateMachineT]):
         self._timing.observe_propose_seconds((self.now_ms() - since_ms) / 1000)
         return result
 
+    def why_no_writes(self) -> RaftError | None:
+        return self.closed or (StorageFailed(_DISK_FULL) if self.is_disk_full else None)
+
+    def request_snapshot(self) -> None:
+        self.snapshotter.is_requested = True
+
     async def read_index(self, deadline_ms: int = 0) -> Index:
-        """Waits until this node has applied all entries that were committed at the call. Returns the read index.
-        Read the state next, without another await. Raises NoLeader, Overloaded, Stopping or StorageFailed."""
         if self.closed is not None:
             raise self.closed
         if self.reads.count >= self.config.core.reads_waiting_max:
@@ -238,27 +217,34 @@ class RaftNode(Driver[StateMachineT]):
             raise self.why_no_leader()
         return index
 
-    async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
-        """See `raft.leadership.transfer`."""
-        return await transfer(self, self._transport, to)
+    def applied_index(self) -> Index:
+        return self.applier.applied_index
+
+    async def read_payloads(self, listed: Sequence[Listed]) -> dict[int, bytes]:
+        return await self.payloads.read(listed)
+
+    def stored_payload_bytes(self) -> int:
+        return self.payloads.files.used_bytes
 
     def may_serve_locally(self) -> bool:
-        """Returns True if this node's read lease is valid, so it may serve cached values without asking the leader.
-        Read the cached value first, then call this method, then respond without an await in between."""
         now_ms = self.now_ms()
         if now_ms >= self._serves_until_ms:
             self._serves_until_ms = leases.known_until_ms(self.core, now_ms)
         return now_ms < self._serves_until_ms
 
     def removal_unknown_ms(self) -> int:
-        """Returns how long other nodes may still serve a cached value after this node has applied its deletion."""
         return leases.removal_unknown_ms(self.core)
+
+    def released_index(self) -> Index:
+        return self.released.index
+
+    async def wait_released(self, index: Index) -> None:
+        await self.released.wait(index)
 
     def applied_time_ms(self) -> int:
         return self.applier.applied_time_ms
 
     def cluster_time_ms(self) -> int:
-        """Estimates the time that the leader stamps on entries now, e.g. to show a TTL. Never use it in `apply`."""
         return self.core.estimated_time_ms(self.now_ms())
 
     def status(self) -> NodeStatus:
@@ -268,10 +254,44 @@ class RaftNode(Driver[StateMachineT]):
     def leads(self) -> bool:
         return self.core.state.role is Role.LEADER
 
+    @property
+    def leader(self) -> NodeId:
+        return self.core.state.leader
+
+    @property
+    def term(self) -> Term:
+        return self.core.state.term
+
+    @property
+    def configuration(self) -> Configuration:
+        return self.core.configurations.latest
+
+    def has_applied_term(self) -> bool:
+        log, index = self.core.log, self.applier.applied_index
+        return index >= log.snapshot.index and log.term_at(index) == self.core.state.term
+
     def silence_ms(self, member: NodeId) -> int | None:
-        """Returns how long `member` has not replied to this leader, without own pauses. Non-leaders get None."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.core.timeouts.awake_ms(progress.acked_sent_ms, self.core.now_ms)
+
+    def connected_peers(self) -> tuple[NodeId, ...]:
+        peers = (peer for peer in self.core.configuration.members if peer != self.id)
+        return tuple(peer for peer in peers if self._transport.is_connected(peer))
+
+    def on_stop(self, hook: Callable[[], Awaitable[None]]) -> None:
+        self._stop_hooks.append(hook)
+
+    def on_pulse(self, listener: Callable[[], None]) -> Callable[[], None]:
+        self.pulse.listeners.append(listener)
+        return partial(self.pulse.listeners.remove, listener)
+
+    def hurry_pulse(self, due_ms: int) -> None:
+        self.pulse.due_ms = min(self.pulse.due_ms, due_ms)
+
+    def wait_until(self, holds: Callable[[], object]) -> Awaitable[None]:
+        return self.pulse.wait_until(holds)
+
+    # Methods for the transport and for the node's parts
 
     @property
     def is_member(self) -> bool:
@@ -285,12 +305,6 @@ class RaftNode(Driver[StateMachineT]):
     @property
     def incarnation(self) -> str:
         return self.core.standing.incarnation
-
-    def connected_peers(self) -> tuple[NodeId, ...]:
-        peers = (peer for peer in self.core.configuration.members if peer != self.id)
-        return tuple(peer for peer in peers if self._transport.is_connected(peer))
-
-    # Methods for the transport
 
     def receive(self, message: PeerMessage) -> None:
         self._messages.append(message)
@@ -337,14 +351,14 @@ class RaftNode(Driver[StateMachineT]):
         await self.disk.close()
 
     async def _drain(self) -> None:
-        """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
+        """Runs the hooks of `on_stop` and waits for the pending commands, within a time limit.
 
         Without this wait, a pending command could mark a queue message as delivered, but its consumer would get no
         response. This does not wait for clients that wait for a lock; the leader removes those waiters later.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
-                await asyncio.gather(*(each() for each in self.shutdown_hooks))
+                await asyncio.gather(*(each() for each in self._stop_hooks))
                 self._is_draining = False
                 await self.proposals.wait_settled()
         self._is_draining = False
@@ -361,6 +375,9 @@ class RaftNode(Driver[StateMachineT]):
     def propose_configuration(self, configuration: Configuration) -> Index:
         self.wake()
         return self.core.propose_configuration(configuration, self.core.now_ms)
+
+    async def move_leadership(self, to: NodeId) -> tuple[NodeId, NodeId]:
+        return await transfer(self, self._transport, to)
 
     def transfer_leadership(self, to: NodeId) -> bool:
         """Starts a leadership transfer to `to`. Returns False if that is not possible now."""

@@ -40,7 +40,6 @@ class Pulse:
                 continue
 
     async def wait_until(self, holds: Callable[[], object]) -> None:
-        """Waits for the next pulse at which `holds()` is true. It may be false again when the caller resumes."""
         future = asyncio.get_running_loop().create_future()
         self._waiting[future] = holds
         try:

@@ -20,19 +20,19 @@ BEACONS_SINCE = 9
 
 
 class Queries:
-    """Sends the queries of this node's service, and passes the queries of peers to the service."""
+    """Implements `raft.replica.Peers`, and passes the queries of peers to the service."""
 
-    def __init__(self, node: NodeView, transport: Transport, versions: Versions) -> None:
+    def __init__(
+        self, node: NodeView, transport: Transport, versions: Versions, send: Callable[[Beacon], bool]
+    ) -> None:
+        self._send = send
         self._versions = versions
         self._node = node
         self._transport = transport
-        #: The service's handlers for probes, by query.
-        self.probes: dict[bytes, Callable[[], bytes]] = {b"": lambda: b""}
-        #: The service's handlers for beacons, by query. They get the sender and the body.
-        self.beacons: dict[bytes, Callable[[NodeId, bytes], None]] = {}
+        self._probes: dict[bytes, Callable[[], bytes]] = {b"": lambda: b""}
+        self._beacons: dict[bytes, Callable[[NodeId, bytes], None]] = {}
 
     async def ask_leader(self, question: bytes) -> bytes:
-        """Returns the leader's reply, or empty bytes if no leader is known or no reply arrived."""
         leader = self._node.core.state.leader
         if leader == self._node.id:
             return self.answer_here(question)
@@ -44,7 +44,6 @@ class Queries:
             return b""
 
     async def probe(self, peer: NodeId, question: bytes) -> bytes | None:
-        """Returns the peer's reply, or None if the connection failed or the request timed out."""
         try:
             return await self._transport.inquire(peer, question)
         except (ConnectionError, TimeoutError):
@@ -54,22 +53,29 @@ class Queries:
         return self._transport.is_connected(peer)
 
     def is_old(self, peer: NodeId) -> bool:
-        """Returns True if `peer` is connected and its release has no beacons."""
         version = self._versions.reported(peer)
         return version is not None and version < BEACONS_SINCE
 
     def send_beacon(self, peer: NodeId, question: bytes, body: bytes) -> bool:
-        """Queues a beacon, which leaves with the next pulse at the latest. Returns False if it was dropped."""
         is_readable = self._node.admitted and (self._versions.reported(peer) or 0) >= BEACONS_SINCE
         return is_readable and self._transport.send(Beacon(self._node.id, peer, question, body))
 
+    def send_in_turn(self, peer: NodeId, question: bytes, body: bytes) -> bool:
+        return self._send(Beacon(self._node.id, peer, question, body))
+
+    def answer_probes(self, question: bytes, handler: Callable[[], bytes]) -> None:
+        self._probes[question] = handler
+
+    def receive_beacons(self, question: bytes, handler: Callable[[NodeId, bytes], None]) -> None:
+        self._beacons[question] = handler
+
     def on_beacon(self, beacon: Beacon) -> None:
-        if beacon.question in self.beacons:
-            self.beacons[beacon.question](beacon.sender, beacon.body)
+        if beacon.question in self._beacons:
+            self._beacons[beacon.question](beacon.sender, beacon.body)
 
     def answer_here(self, question: bytes) -> bytes:
         """Handles a query at this node. Any node answers a probe. For other queries, only the leader has a reply."""
-        if question in self.probes:
-            return self.probes[question]()
+        if question in self._probes:
+            return self._probes[question]()
         answer = self._node.service.answer
         return answer(question) if answer is not None and self._node.core.state.role is Role.LEADER else b""

@@ -27,6 +27,7 @@ from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Tasks, measure_loop_lag
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.admission.applicant import JoinSettings
 from mufakat_server.raft.alarm import unnoticed_jump_ms
 from mufakat_server.raft.cluster_id import ClusterId
@@ -35,6 +36,7 @@ from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.hooks import Timing
 from mufakat_server.raft.joining import Joining, is_empty
+from mufakat_server.raft.leadership import watch_leaderless
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, save_cluster_id
@@ -45,7 +47,7 @@ from mufakat_server.raft.transport.identity import Identity
 from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
-from mufakat_server.services.base.api.replicas import GroupNodes
+from mufakat_server.services.base.api.replicas import ByGroup
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.damaged import DAMAGE_ERRORS, DamagedGroup
 from mufakat_server.services.base.node.data_watch import log_recovery, watch_data
@@ -53,14 +55,13 @@ from mufakat_server.services.base.node.environment import SYSTEM, Environment
 from mufakat_server.services.base.node.exit_reasons import CANNOT_LISTEN_CODE as CANNOT_LISTEN_CODE
 from mufakat_server.services.base.node.exit_reasons import describe
 from mufakat_server.services.base.node.last_backup import watch_backups
-from mufakat_server.services.base.node.leaderless import watch_leaderless
 from mufakat_server.services.base.node.shared_cluster_id import share_cluster_id
 from mufakat_server.services.base.node.slow_entries import log_slow_entry
 from mufakat_server.services.base.node.start_gate import StartGate
 from mufakat_server.services.base.node.tls_setup import encryption, watch_certificates
 from mufakat_server.services.base.node.token_watch import TokenWatch
 from mufakat_server.services.base.node.versions import begin_version0, log_versions, raise_versions, watch_versions
-from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.cache import GROUP as CACHE
@@ -89,6 +90,9 @@ PLAIN_PATHS = OPERATIONS.paths("public")
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
 QUOTAS: web.AppKey[ConnectionQuotas] = web.AppKey("quotas", ConnectionQuotas)
 REDIS: web.AppKey[RedisPort] = web.AppKey("redis", RedisPort)
+#: Only this module and the simulator see a replica as a `RaftNode`. All other code uses the interface `Replica`.
+Node = RaftNode[ReplicatedMachine]
+NODES: web.AppKey[Mapping[str, Node]] = web.AppKey("nodes")
 
 #: Extra tasks that run as long as the node, by name. Each receives a callback for reporting a fatal error.
 ExtraTasks = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
@@ -200,12 +204,14 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     context = app[CONTEXT]
     settings = context.settings
     tasks = app[TASKS] = Tasks()
-    nodes = GroupNodes(context.damaged)
+    nodes = ByGroup[Node](context.damaged)
+    admins = ByGroup[Administration](context.damaged)
     context.cluster = await _cluster(context)
     peers = _peers(context, nodes, tasks.fail)
     for group in settings.groups:
         try:
             nodes[group] = await _open_node(context, group, peers, tasks.fail)
+            admins[group] = Administration(nodes[group])
             peers.identity.incarnations[group] = nodes[group].incarnation
         except DAMAGE_ERRORS as error:
             directory = Path(settings.data_dir) / group
@@ -215,7 +221,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
             logger.critical(event, group=group, problem=damage.problem, advice=damage.advice)
     # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses them.
     await _save_cluster_id(context)
-    context.nodes = nodes
+    app[NODES], context.nodes, context.admins = nodes, nodes, admins
     prometheus.watch_host(context)
     prometheus.watch_pauses(context)
     prometheus.watch_nodes(context.metrics, nodes)
@@ -236,7 +242,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
         node.start()
         admission = _admission(context, node, admission_client, peers)
         tasks.start(f"admission to {group}", admission.run())
-        tasks.start(f"version of {group}", raise_versions(node))
+        tasks.start(f"version of {group}", raise_versions(node, admins[group]))
         tasks.start(f"leader of {group}", watch_leaderless(node))
         if (chore := SERVICES[group].chore) is not None:
             tasks.start(f"chore of {group}", gates[group].run_when_open(partial(chore, context, node)))
@@ -274,7 +280,7 @@ async def _redis_port(app: web.Application) -> AsyncIterator[None]:
 
 
 async def _stop_nodes(app: web.Application) -> None:
-    await asyncio.gather(*(node.stop() for node in app[CONTEXT].nodes.values()))
+    await asyncio.gather(*(node.stop() for node in app.get(NODES, {}).values()))
 
 
 async def _leave_streams(app: web.Application) -> None:
@@ -300,7 +306,7 @@ async def _save_cluster_id(context: NodeContext) -> None:
         context.shared_cluster_id = await asyncio.to_thread(share_cluster_id, Path(path), context.cluster.id)
 
 
-def _peers(context: NodeContext, nodes: Mapping[str, Replica], on_fatal: OnFatal) -> Peers:
+def _peers(context: NodeContext, nodes: Mapping[str, Node], on_fatal: OnFatal) -> Peers:
     settings = context.settings
     peers = Peers(
         Identity(
@@ -321,13 +327,13 @@ def _peers(context: NodeContext, nodes: Mapping[str, Replica], on_fatal: OnFatal
         observers=prometheus.link_observers(context.metrics),
         tls=None if context.encryption.peers is None else PeerTls(context.encryption.peers, settings.tls_optional),
     )
-    prometheus.watch_links(context.metrics, peers.links)
+    prometheus.watch_links(context.metrics, lambda: {peer: link.connected for peer, link in peers.links.items()})
     context.metrics.mufakat_partitioned.watch(lambda: [((), peers.partition.is_active)])
     context.partition = peers.partition
     return peers
 
 
-def _admission(context: NodeContext, node: Replica, client: JoinClient, peers: Peers) -> Joining:
+def _admission(context: NodeContext, node: Node, client: JoinClient, peers: Peers) -> Joining:
     settings, environment = context.settings, context.environment
     directory = Path(settings.data_dir) / node.group
     return Joining(
@@ -352,7 +358,7 @@ def _admission(context: NodeContext, node: Replica, client: JoinClient, peers: P
     )
 
 
-async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> Replica:
+async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> Node:
     """Reads a group's log, and returns its Raft node.
 
     The node rebuilds its state machine from the snapshot and the log only after it starts.
@@ -390,7 +396,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
         on_batch=metrics.raft_fsync_seconds.labels(group).observe,
         threads=environment.threads,
     )
-    node = RaftNode(
+    node: Node = RaftNode(
         _node_config(settings, group),
         machine=machine,
         storage=storage,
@@ -398,7 +404,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
         recovered=recovered,
         transport=HttpTransport(group, peers),
         clock_ms=environment.clock_ms,
-        timing=_timing(context, group),
+        timing=_timing(context, group, is_loading=lambda: node.is_loading),
         attach=partial(SERVICES[group].attach, context),
         on_fatal=on_fatal,
         admitted=not is_empty(recovered),
@@ -408,12 +414,12 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
     return node
 
 
-def _timing(context: NodeContext, group: str) -> Timing:
+def _timing(context: NodeContext, group: str, *, is_loading: Callable[[], bool]) -> Timing:
     return Timing(
         stopwatch_s=context.environment.stopwatch_s,
         observe_apply_seconds=context.metrics.raft_apply_seconds.labels(group).observe,
         observe_propose_seconds=context.metrics.raft_propose_seconds.labels(group).observe,
-        on_slow_entry=lambda entry, seconds: log_slow_entry(context.nodes[group], entry, seconds),
+        on_slow_entry=lambda entry, seconds: log_slow_entry(group, entry, seconds, is_loading=is_loading()),
         on_pause=context.loop_pauses.on_pause,
     )
 
@@ -454,7 +460,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
 
 
 async def _listen_to_peers(
-    app: web.Application, nodes: Mapping[str, Replica], peers: Peers
+    app: web.Application, nodes: Mapping[str, Node], peers: Peers
 ) -> ListenerRunner:
     """Opens the peer port and returns its runner. A node without a cluster secret has no peers and opens no port."""
     settings = app[CONTEXT].settings

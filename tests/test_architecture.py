@@ -177,10 +177,40 @@ def is_in(*packages: str) -> Callable[[str], bool]:
 
 
 MACHINES = [module for module, path in modules().items() if path.name in ("machine.py", "commands.py")]
+#: The code of a running node, without its assembly. The tools work on the files of a stopped node.
+USERS_OF_REPLICAS = modules_in(
+    "services", but=("services.app", "services.simulation", "services.tools", "services.cli")
+)
+#: All that services may import from `raft`, apart from constants.
+RAFT_INTERFACE = (
+    "raft.replica", "raft.hooks", "raft.state_machine", "raft.errors", "raft.core.errors", "raft.core.types",
+    "raft.core.quorum", "raft.payload_refs", "raft.yielding", "raft.group_identity", "raft.cluster_id",
+    "raft.reporting.status.NodeStatus", "raft.requests.flow_control", "raft.requests.deadlines.StepTimer",
+    "raft.requests.deadlines.step_timeout",
+)  # fmt: skip
+#: Code that operates the node may also use these. Partitions and data directories belong to no replica.
+OPERATORS = ("services.operations", "services.base.node", "services.server", "services.compat.detection")
+RAFT_FOR_OPERATORS = (
+    "raft.administration", "raft.peer_messages.MemberChange", "raft.reporting.election_history.ElectionRecord",
+    "raft.reporting.election_history.StepName", "raft.reporting.observers", "raft.storage", "raft.joining.is_empty",
+    "raft.core.membership.decode_configuration", "raft.transport.partition",
+)  # fmt: skip
+
+
+def is_raft_beyond(*allowed: str) -> Callable[[str], bool]:
+    return lambda name: within(name, "raft") and not within(name, *allowed) and not name.rpartition(".")[2].isupper()
+
+
 #: Each rule has the modules to check, a predicate for forbidden names, and a function that lists the used names.
 RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     "the core imports only allowed modules": (
         modules_in("raft.core"), lambda name: not within(name, "raft.core", *CORE_MAY_IMPORT), names
+    ),
+    "services import only the interface of Raft": (
+        [each for each in USERS_OF_REPLICAS if not within(each, *OPERATORS)], is_raft_beyond(*RAFT_INTERFACE), names
+    ),
+    "operations import no part of a replica": (
+        USERS_OF_REPLICAS, is_raft_beyond(*RAFT_INTERFACE, *RAFT_FOR_OPERATORS), names
     ),
     "only the application, import and export use the Redis protocol": (
         modules_in(*PACKAGES, but=("services.protocols.redis", "services.app", "services.tools.transfer")),
@@ -230,6 +260,7 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         f"{known} is imported only by the wiring": (modules_in(*PACKAGES, but=wiring), is_in(known), names_at_runtime)
         for known, wiring in {
             "raft.core.raft": ("raft",),
+            "raft.node": ("raft", "services.app"),
             "raft.disk": ("raft", "services.app"),
             "raft.transport": ("raft", "services.app"),
             **{
@@ -373,6 +404,33 @@ def test_services_propose_commands_through_one_function():
     writes = "services.protocols.redis.writes"
     sized = {"services.cache.replicated.uploads", f"{writes}.writer", f"{writes}.long_write"}
     assert encoding == {"services.base.node.versions", *sized}
+
+
+def members_of(*defining: str) -> set[str]:
+    """Returns the public methods and attributes of the classes in these modules."""
+    found = set()
+    for _, node in walk(defining):
+        if isinstance(node, ast.ClassDef):
+            found |= {each.name for each in node.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+            found |= {each.target.id for each in node.body if isinstance(each, ast.AnnAssign)}
+        elif isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self":
+            found.add(node.attr)
+    return {name for name in found if not name.startswith("_")}
+
+
+def test_services_use_only_the_interface_of_a_replica():
+    """mypy checks this wherever it knows the type. This test also sees a replica that has the type `Any`."""
+    hidden = members_of("raft.node", "raft.driver") - members_of("raft.replica")
+    replica = re.compile(r"(node|replica|nodes\[.*\]|node\(\)|replica_of\(.*\)|deadlines)$")
+
+    wrong = [
+        f"{module}:{node.lineno}"
+        for module, node in walk(USERS_OF_REPLICAS)
+        if isinstance(node, ast.Attribute) and node.attr in hidden and replica.search(ast.unparse(node.value))
+    ]
+
+    assert {"core", "applier", "pulse", "proposals", "snapshotter"} <= hidden
+    assert wrong == []
 
 
 def test_third_party_imports_are_declared_in_pyproject():

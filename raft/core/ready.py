@@ -7,7 +7,6 @@
 4. `committed` is applied immediately, in order.
 """
 
-from dataclasses import dataclass
 
 from msgspec import Struct
 
@@ -47,8 +46,7 @@ class Ready(Struct, frozen=True):
 EMPTY_READY = Ready()
 
 
-@dataclass(frozen=True, slots=True)
-class CoreStatus:
+class CoreStatus(Struct, frozen=True, kw_only=True):
     """The state of a core, for health endpoints and metrics."""
 
     id: NodeId

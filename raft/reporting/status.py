@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Protocol
+
+from msgspec.structs import asdict
 
 from ..core import leases
 from ..core.ready import CoreStatus
@@ -29,7 +30,6 @@ class _Node(NodeView, Protocol):
     snapshotter: Snapshotter
     proposals: Proposals
     reads: ReadIndexClient
-    admitted: bool
     is_current: bool
     not_ready_reason: str
     stalls: int
@@ -44,10 +44,8 @@ class _Node(NodeView, Protocol):
     def cluster_time_ms(self) -> int: ...
 
 
-@dataclass(frozen=True, slots=True)
-class NodeStatus:
+class NodeStatus(CoreStatus, frozen=True, kw_only=True):
     group: str
-    core: CoreStatus
     applied_index: Index
     cluster_time_ms: int
     #: The reason why the node cannot serve, or "" if it is ready.
@@ -83,6 +81,13 @@ class NodeStatus:
     #: The current minimum election timeout, and its ratio to the configured value.
     election_timeout_ms: int = 0
     timeout_factor: float = 1.0
+    #: False while the disk is empty and the group has not admitted this node.
+    admitted: bool = True
+    #: The figures of `raft.payloads`. Restored and verified payloads count since the node's start.
+    damaged_payloads: int = 0
+    restored_payloads: int = 0
+    verified_payload_bytes: int = 0
+    payload_file_bytes: int = 0
 
     @property
     def ready(self) -> bool:
@@ -90,10 +95,10 @@ class NodeStatus:
 
     @classmethod
     def of(cls, node: _Node, now_ms: int) -> NodeStatus:
-        core = node.core.status()
+        core, payloads = node.core.status(), node.snapshotter.reader
         return cls(
+            **asdict(core),
             group=node.group,
-            core=core,
             applied_index=node.applier.applied_index,
             cluster_time_ms=node.cluster_time_ms(),
             not_ready_reason=_not_ready_reason(node, core),
@@ -116,6 +121,11 @@ class NodeStatus:
             read_lease_ms=leases.remaining_ms(node.core, now_ms) if node.core.config.lease_ms else None,
             snapshots_sent=node.snapshotter.sent,
             snapshots_received=node.snapshotter.installed,
+            admitted=node.admitted,
+            damaged_payloads=payloads.damaged,
+            restored_payloads=payloads.restored,
+            verified_payload_bytes=node.snapshotter.verifier.verified_bytes,
+            payload_file_bytes=payloads.files.file_bytes,
             replication_lags=tuple(
                 (peer, core.last_index - (progress.match_index or progress.assumed_index))
                 for peer, progress in node.core.progress.items()

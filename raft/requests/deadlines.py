@@ -23,7 +23,7 @@ RECHECK_MS = 200
 
 
 class Deadlines:
-    """Tracks the progress of one replica's log, and creates the extensions for its requests.
+    """Implements `raft.replica.RequestTimeouts`.
 
     Args:
         has_majority: returns False if this node is not connected to a majority of the voters.
@@ -43,8 +43,6 @@ class Deadlines:
         self.progress_ms = clock_ms()
 
     def extension(self, deadline_ms: int, *, wait_ms: int = 0) -> "Extension | None":
-        """Returns the extension for a step that starts now, or None if the request has no deadline.
-        `wait_ms` is the cluster time for which the step may block on purpose, for example to wait for a lock."""
         if not deadline_ms or not self.limit_ms:
             return None
         now_ms = self.clock_ms()
@@ -52,18 +50,24 @@ class Deadlines:
         return Extension(self, now_ms + wait_ms, min(deadline_ms, now_ms + wait_ms + self.limit_ms), wait_ends_ms)
 
     def admission(self, deadline_ms: int) -> "Extension | None":
-        """Like `extension`, for a wait in `raft.requests.flow_control`. The wait may use half of the remaining time.
-        Under overload, every command would otherwise be accepted just before its deadline, and then time out."""
+        """The wait may use half of the remaining time. Under overload, every command would otherwise be accepted just
+        before its deadline, and then time out."""
         return self.extension(deadline_ms and (self.clock_ms() + deadline_ms) // 2)
 
     def is_stuck(self, since_ms: int, timeout_ms: int, now_ms: int) -> bool:
-        """Returns True if a step that began at `since_ms` has seen no progress for its timeout."""
         since_ms = max(since_ms, self.progress_ms)
-        if now_ms - since_ms < timeout_ms:
-            return False
+        return now_ms - since_ms >= timeout_ms and self.has_timed_out(since_ms, timeout_ms, now_ms)
+
+    def has_timed_out(self, since_ms: int, timeout_ms: int, now_ms: int) -> bool:
         timeouts = self.core.timeouts
         awake_ms = timeouts.awake_ms(since_ms, now_ms)
         return awake_ms >= timeout_ms and (awake_ms >= timeout_ms * timeouts.factor or not self._has_majority())
+
+    def stretched_ms(self, timeout_ms: int) -> int:
+        return round(self.core.timeouts.factor * timeout_ms)
+
+    def awake_ms(self, since_ms: int, now_ms: int | None = None) -> int:
+        return self.core.timeouts.awake_ms(since_ms, self.core.now_ms if now_ms is None else now_ms)
 
 
 class Extension(Struct):

@@ -10,12 +10,11 @@ from sys import maxsize
 from typing import Protocol
 
 from ..core.types import NO_NODE
+from ..hooks import CURRENT_TOPIC
 from ..node_view import NodeView
 from ..versions import Versions
 from .read_index import ReadIndexClient
 
-#: Event topic for `RaftNode.subscribe`, sent once: the read has completed, and `RaftNode.is_current` is now true.
-CURRENT_TOPIC = "raft.current"
 #: Maximum time to wait for the leader to raise the log version. An unreachable member can prevent that indefinitely.
 RAISE_WAIT_MS_MAX = 1_000
 

@@ -63,11 +63,9 @@ class ReleaseWaits:
 
     @property
     def index(self) -> Index:
-        """Clients of this node may see the state of the log up to this index."""
         return min(self._core.applied_index, self._core.leases.released_index)
 
     async def wait(self, index: Index) -> None:
-        """Waits without a time limit until an applied `index` is released."""
         if index <= self.index:
             return
         if index > self._hurried_index:

@@ -29,6 +29,7 @@ from ..core import catching_up, snapshotting
 from ..core.messages import InstallSnapshot
 from ..core.types import Index, SnapshotMeta
 from ..disk import DiskClosed
+from ..hooks import DROPPED_TOPIC
 from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
@@ -58,8 +59,6 @@ READERS_WAIT_SECONDS = 2.0
 READERS_POLL_SECONDS = 0.25
 #: Each further wait for them is this many times longer, because a wait ends with a full garbage collection.
 READERS_WAIT_FACTOR = 8
-#: Event topic for `subscribe`: the state machine has no state until `raft.driver.RESTORED_TOPIC` is announced.
-DROPPED_TOPIC = "raft.dropped"
 
 logger = get_logger("raft.snapshots")
 

@@ -23,8 +23,8 @@ from mufakat_server.common.wire import WireError
 from ..admission import trust
 from ..admission.messages import EMPTY, OTHER_CLUSTER, JoinReply, JoinRequest
 from ..core.types import Configuration, NodeId
-from ..driver import TIMEOUTS_TOPIC
-from ..node import CONFIGURATION_TOPIC, RaftNode
+from ..hooks import CONFIGURATION_TOPIC, TIMEOUTS_TOPIC
+from ..node import RaftNode
 from ..payload_refs import Listed
 from ..peer_messages import (
     Beacon,

@@ -192,7 +192,7 @@ class PeerListener:
 
     async def inquire(self, request: web.Request) -> web.Response:
         node = self._accepting_node(request)
-        return self._answer(node.queries.answer_here(await request.read()))
+        return self._answer(node.peers.answer_here(await request.read()))
 
     async def admit(self, request: web.Request) -> web.Response:
         peer, claims = self._authenticate(request)
@@ -267,7 +267,7 @@ class PeerListener:
             if not node.core.standing.life:
                 trust.meet(node.core, peer, *claims.of(group), message)
             if type(message) is Beacon:
-                node.queries.on_beacon(message)
+                node.peers.on_beacon(message)
                 continue
             if link is not None and isinstance(message, AppendEntriesReply):
                 link.on_reply(group, message)

@@ -34,7 +34,7 @@ class KeyScan:
         """Returns the lines of the keys that `find` selects. `find` may be called twice."""
         await self._call.linearizable()
         lines = self._lines(await self._find(find))
-        await wait_released(self._call, self._node.applier.applied_index)
+        await wait_released(self._call, self._node.applied_index())
         return lines
 
     async def collect(self, pages: Pages, is_wanted: Callable[[str], bool], count_max: int) -> list[str] | None:
@@ -71,7 +71,7 @@ class KeyScan:
         finally:
             unsubscribe()
         keys = [line.key for line in self._lines(found)] if store.has_invalidated_lines() else [*found]
-        await wait_released(self._call, self._node.applier.applied_index)
+        await wait_released(self._call, self._node.applied_index())
         return sorted(keys)
 
     async def _find(self, find: Callable[[LineStore], list[str]]) -> list[str]:

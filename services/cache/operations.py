@@ -15,8 +15,7 @@ from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.history import Rates
-from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.hooks import ServiceHooks
+from mufakat_server.raft.hooks import RESTORED_TOPIC, ServiceHooks
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE

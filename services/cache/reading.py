@@ -180,7 +180,7 @@ async def _read_together(
         # A line has just expired. Its holders are not pending, because no entry has removed it yet.
         await barrier(call)
     elif not all(coherence.may_serve(key) or coherence.is_surely_absent(key) for key in lines):
-        await wait_released(call, node.applier.applied_index)
+        await wait_released(call, node.applied_index())
     return lines
 
 
@@ -212,7 +212,7 @@ async def wait_released(call: Call[CacheMachine], index: int) -> None:
     extension = node.deadlines.extension(call.deadline_ms)
     try:
         async with step_timeout((settings.leader_wait_ms + node.removal_unknown_ms()) / 1000, extension):
-            await node.released.wait(index)
+            await node.wait_released(index)
     except TimeoutError:
         raise NoLeader("no leader confirmed the read in time; try again shortly") from None
 

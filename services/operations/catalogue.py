@@ -32,7 +32,7 @@ from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.sweeps.operations import queue as queue_table
 
-from . import elections, history, leadership, limits, maintenance, members, partitions, prometheus, status
+from . import elections, history, limits, maintenance, members, partitions, prometheus, status
 from .backups import operations as backup_operations
 from .connections import operations as connection_operations
 from .item_history import operations as item_history_operations
@@ -82,7 +82,6 @@ OPERATIONS = Table(
         *log_operations,
         *history.operations,
         *members.operations,
-        *leadership.operations,
         *partitions.operations,
         *maintenance.operations,
         *backup_operations,

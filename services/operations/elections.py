@@ -76,9 +76,9 @@ async def elections(call: Call, body: GroupQuery) -> Elections:
         node=context.node_id,
         now=now,
         groups={
-            group: GroupElections([_convert(each, now, now_ms) for each in context.nodes[group].elections.records()])
+            group: GroupElections([_convert(each, now, now_ms) for each in context.admins[group].elections()])
             for group in requested_groups(call, body.group)
-            if group in context.nodes
+            if group in context.admins
         },
     )
 

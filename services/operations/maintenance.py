@@ -15,9 +15,9 @@ from msgspec import Meta
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.payload_refs import Listed, Payload, in_groups, listed_in_all
-from mufakat_server.raft.payloads.keeper import StatePayloads
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.backup import BACKUP_RECORD_BYTES, BackupEncoder, BackupHead
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
@@ -91,22 +91,20 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
     if copies.locked():
         raise refused("overloaded", "Other backups are running at this node; wait for them to finish.")
     async with copies:
-        node = call.context.nodes[group]
+        node, admin = call.context.nodes[group], call.context.admins[group]
         await node.read_index(call.deadline_ms)
-        meta, chunks = _copy(node)
-        head, payloads = _head(call.context, group), StatePayloads(node.machine.payloads)
+        meta, chunks = _copy(admin)
+        head = _head(call.context, group)
         if node.machine.version == VERSION_0:
             chunks = chain((VERSION_0_CHUNK,), chunks)
-        with node.snapshotter.keeper.hold() as hold:
-            await payloads.complete()
-            hold.manifest = payloads.manifest
-            encoder = BackupEncoder(head, meta, payloads.manifest)
+        async with admin.keeping_payloads() as (manifest, in_memory):
+            encoder = BackupEncoder(head, meta, manifest)
             yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
             yield encoder.begin()
             async for piece in in_slices(chain(encoder.pages(), map(encoder.chunk, chunks))):
                 yield piece
-            async for listed in in_slices(in_groups(listed_in_all(payloads.manifest), BACKUP_RECORD_BYTES)):
-                yield encoder.payloads(await _read_all(node, payloads, listed))
+            async for listed in in_slices(in_groups(listed_in_all(manifest), BACKUP_RECORD_BYTES)):
+                yield encoder.payloads(await _read_all(node, in_memory, listed))
             yield encoder.end()
     if body.record:
         await record_backup(call.context, group, head.taken_ms)
@@ -130,7 +128,7 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
     if copies.locked():
         raise refused("overloaded", "Other requests are copying this node's state; wait for them to finish.")
     async with copies:
-        meta, chunks = _copy(call.context.nodes[group])
+        meta, chunks = _copy(call.context.admins[group])
         digest = await hash_of(chunks)
     return StateHash(node=call.context.node_id, group=group, applied_index=meta.index, hash=digest)
 
@@ -172,9 +170,8 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
     return digest.hexdigest()
 
 
-async def _read_all(node: Replica, payloads: StatePayloads, listed: list[Listed]) -> list[Payload]:
-    in_memory = payloads.in_memory
-    found = await node.payloads.read([each for each in listed if each[0] not in in_memory])
+async def _read_all(node: Replica, in_memory: dict[int, Payload], listed: list[Listed]) -> list[Payload]:
+    found = await node.read_payloads([each for each in listed if each[0] not in in_memory])
     for key, _ in listed:
         if key not in in_memory and key not in found:
             logger.error("a backup failed, because no node has supplied a payload", group=node.group, key=key)
@@ -196,8 +193,8 @@ def _copies(context: NodeContext) -> asyncio.Semaphore:
     return copies.semaphore
 
 
-def _copy(node: Replica) -> tuple[SnapshotMeta, Iterator[bytes]]:
-    copied = node.snapshotter.copy()
+def _copy(admin: Administration) -> tuple[SnapshotMeta, Iterator[bytes]]:
+    copied = admin.copy_state()
     if copied is None:
         raise refused("not_ready", "This node is catching up; retry shortly or use another node.")
     return copied

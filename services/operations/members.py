@@ -1,18 +1,20 @@
-"""Implements `/admin/members`, which lists and changes the members of this node's groups.
+"""Implements the operations that list and change the members of this node's groups, and move their leadership.
 
 Any node of a group accepts a change, not only the leader. Without `group`, the change is applied to each group of
 the receiving node in turn. Changes are idempotent, so a client can retry after a lost response. See
 docs/membership.md.
 """
 
-from typing import Annotated, Any, ClassVar, Literal
+from collections.abc import Callable
+from typing import Annotated, ClassVar, Literal, TypeVar
 
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.settings.parsers import join_address, parse_address, parse_node_id
 from mufakat_server.common.telemetry.logs import get_logger
-from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError
+from mufakat_server.raft.core.types import NO_NODE
+from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError, TransferFailed
 from mufakat_server.raft.peer_messages import ADD, REMOVE, MemberChange
 from mufakat_server.services.base.api.answers import Answer, NotDone
 from mufakat_server.services.base.api.call import Call
@@ -20,7 +22,9 @@ from mufakat_server.services.base.api.errors import READ, refused, sentence_of
 from mufakat_server.services.base.api.operation import Operations, get, post
 from mufakat_server.services.base.replicated.replica import Replica
 
-from .groups import GroupName, GroupQuery, requested_groups
+from .groups import GroupName, GroupQuery, OneGroup, requested_groups, single_group
+
+Parsed = TypeVar("Parsed")
 
 logger = get_logger("services.node.members")
 operations = Operations()
@@ -114,7 +118,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     changed: dict[str, bool] = {}
     for group in groups:
         try:
-            changed[group] = await call.context.nodes[group].membership.change(change)
+            changed[group] = await call.context.admins[group].change_members(change)
         except MembershipRefused as refusal:
             done = [name for name, did_change in changed.items() if did_change]
             raise refused("membership_refused", sentence_of(refusal), group=group, done=done) from refusal
@@ -139,7 +143,7 @@ def _change(body: MembersBody, ports: range) -> MemberChange:
     return MemberChange(ADD, _checked("add.id", parse_node_id, body.add.id), join_address(*address))
 
 
-def _checked(field: str, parse: Any, text: str) -> Any:
+def _checked(field: str, parse: Callable[[str], Parsed], text: str) -> Parsed:
     try:
         return parse(text)
     except ValueError as error:
@@ -151,7 +155,7 @@ def _all_described(call: Call, groups: tuple[str, ...]) -> dict[str, GroupMember
 
 
 def _described(node: Replica) -> GroupMembers:
-    configuration, leader = node.core.configuration, node.core.state.leader
+    configuration, leader = node.configuration, node.leader
     return GroupMembers(
         leader=leader or None,
         members=[
@@ -164,3 +168,40 @@ def _described(node: Replica) -> GroupMembers:
             for member in configuration.members
         ],
     )
+
+
+class TransferBody(OneGroup):
+    to: Annotated[str | None, Meta(description="the id of a voter; default: the most up-to-date follower")] = None
+
+
+class Transferred(Answer, kw_only=True):
+    """`leader` now leads the group in `term`. It equals `previous` if `to` was already the leader."""
+
+    group: str
+    previous: str
+    leader: str
+    term: int
+
+
+@operations.answers(
+    "admin.transfer_leader",
+    post("/admin/transfer_leader"),
+    refuses=(*READ, "transfer_failed"),
+    right="admin",
+    example={"group": "lock"},
+)
+async def transfer_leader(call: Call, body: TransferBody) -> Transferred:
+    """Move the leadership of a group to another node.
+
+    Any node of the group accepts the request. Writes wait during the transfer.
+    """
+    group = single_group(call, body.group)
+    to = NO_NODE if body.to is None else _checked("to", parse_node_id, body.to)
+    try:
+        previous, leader = await call.context.admins[group].move_leadership(to)
+    except TransferFailed as error:
+        # The message may begin with a node id, which must keep its case.
+        raise refused("transfer_failed", f"The transfer failed: {error}.") from error
+    except OutcomeUnknown as error:
+        raise refused("outcome_unknown", f"{sentence_of(error)} `GET /health` shows the leader.") from error
+    return Transferred(group=group, previous=previous, leader=leader, term=call.context.nodes[group].term)

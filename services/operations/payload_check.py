@@ -3,15 +3,12 @@
 A check of gigabytes takes longer than a request may. So it runs in the background, and clients poll its progress.
 """
 
-import asyncio
-from itertools import islice
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.raft.payload_refs import in_groups
-from mufakat_server.raft.storage import payloads
+from mufakat_server.raft.administration import Administration
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
@@ -24,8 +21,6 @@ from mufakat_server.services.queue.replicated.messages import DEAD
 
 #: Maximum number of messages in `lost`. One request can cancel as many.
 LOST_SHOWN_MAX = 1_000
-#: A check that is requested while the node loads its data waits for the end of that, and looks this often.
-LOADING_POLL_SECONDS = 0.1
 
 operations = Operations()
 
@@ -80,7 +75,7 @@ async def check_payloads(call: Call, body: CheckQuery) -> LastPayloadCheck:
     last = context.parts.get(PayloadCheck)
     if last is None or not last.running:
         check = context.parts[PayloadCheck] = PayloadCheck(running=True)
-        context.background.start("check payloads", _run(node, check))
+        context.background.start("check payloads", _run(node, context.admins[GROUP], check))
     return _last_check(context)
 
 
@@ -94,46 +89,34 @@ def _last_check(context: NodeContext) -> LastPayloadCheck:
     return LastPayloadCheck(node=context.node_id, check=context.parts.get(PayloadCheck))
 
 
-async def _run(node: Replica[QueueMachine], check: PayloadCheck) -> None:
-    reader, before = node.payloads, node.payloads.restored
+async def _run(node: Replica[QueueMachine], admin: Administration, check: PayloadCheck) -> None:
+    before = node.status().restored_payloads
 
     def count_restored() -> None:
         # The node also restores payloads by itself, as soon as the check has found them.
-        check.restored = reader.restored - before
+        check.restored = node.status().restored_payloads - before
 
     problem: str | None = "the check was interrupted"
-    node.pulse.listeners.append(count_restored)
+    stop_counting = node.on_pulse(count_restored)
     try:
-        # Until the log is replayed, the state has messages whose payloads were freed.
-        while node.is_loading:  # noqa: ASYNC110 - the end of the replay has no event
-            await asyncio.sleep(LOADING_POLL_SECONDS)
-        check.total_bytes = reader.files.used_bytes
-        async for fraction in reader.check_all():
-            check.checked_bytes = round(fraction * check.total_bytes)
-        await reader.restore()
-        await _describe_rest(node, check)
+        async for progress in admin.repair_payloads():
+            check.checked_bytes, check.total_bytes = progress
+        await _describe_rest(node, admin, check)
         problem = None
     except Exception:
         if node.closed is None:
             raise
         problem = "the node is stopping, or its disk has failed"
     finally:
-        node.pulse.listeners.remove(count_restored)
+        stop_counting()
         count_restored()
         check.running, check.problem = False, problem
 
 
-async def _describe_rest(node: Replica[QueueMachine], check: PayloadCheck) -> None:
-    """Asks the peers once more, because a payload also stays damaged if this node had no space to write it."""
-    check.unreachable = sorted({*node.core.configuration.members} - {node.id, *node.connected_peers()})
-    check.damaged = node.payloads.damaged
-    owner, damaged = node.machine.payloads, node.payloads.files.damaged.copy()
-    needed = (each for each in damaged.items() if owner is not None and owner.get(each[0]) is not None)
-    for group in in_groups([*islice(needed, LOST_SHOWN_MAX)], payloads.FILE_BYTES):
-        found = await node.payloads.read(group)
-        messages = node.machine.inner.store.messages
-        for key, _ in group:
-            if key not in found:
-                message = messages.get(key)
-                queue, is_dead = (None, False) if message is None else (message.queue, message.state == DEAD)
-                check.lost.append(LostMessage(str(key), queue, is_dead))
+async def _describe_rest(node: Replica[QueueMachine], admin: Administration, check: PayloadCheck) -> None:
+    check.unreachable = sorted({*node.configuration.members} - {node.id, *node.connected_peers()})
+    check.damaged = node.status().damaged_payloads
+    async for key in admin.lost_payloads(LOST_SHOWN_MAX):
+        message = node.machine.inner.store.messages.get(key)
+        queue, is_dead = (None, False) if message is None else (message.queue, message.state == DEAD)
+        check.lost.append(LostMessage(str(key), queue, is_dead))

@@ -17,8 +17,8 @@ from mufakat_server.common.names import Name, check_name
 from mufakat_server.common.telemetry.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.telemetry.metrics import RPC_OPERATIONS, Metrics, Sample, Scrape
 from mufakat_server.raft.core.types import NO_NODE, NodeId
+from mufakat_server.raft.hooks import CURRENT_TOPIC
 from mufakat_server.raft.reporting.observers import Observers
-from mufakat_server.raft.requests.startup_read import CURRENT_TOPIC
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
@@ -31,7 +31,6 @@ from .status import ROLE_NUMBERS
 
 if TYPE_CHECKING:
     from mufakat_server.raft.reporting.status import NodeStatus
-    from mufakat_server.raft.transport.client import PeerLink
     from mufakat_server.services.base.replicated.replica import Replica
 
 #: The values of the metric `mufakat_membership`.
@@ -96,14 +95,13 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
             for family, value in columns:
                 yield family, (group,), value(status)
             if node.machine.payloads is not None:
-                yield metrics.mufakat_payloads_damaged, (group,), node.payloads.damaged
-                yield metrics.mufakat_payloads_restored_total, (group,), node.payloads.restored
-                verifier = node.snapshotter.verifier
-                yield metrics.mufakat_payloads_verified_bytes_total, (group,), verifier.verified_bytes
-                yield metrics.mufakat_payload_files_bytes, (group,), node.payloads.files.file_bytes
+                yield metrics.mufakat_payloads_damaged, (group,), status.damaged_payloads
+                yield metrics.mufakat_payloads_restored_total, (group,), status.restored_payloads
+                yield metrics.mufakat_payloads_verified_bytes_total, (group,), status.verified_payload_bytes
+                yield metrics.mufakat_payload_files_bytes, (group,), status.payload_file_bytes
             if status.read_lease_ms is not None:
                 yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0
-                yield metrics.mufakat_read_lease_seconds, (group,), node.core.configuration.lease_ms / 1000
+                yield metrics.mufakat_read_lease_seconds, (group,), node.configuration.lease_ms / 1000
             for peer, entries in status.replication_lags:
                 yield metrics.mufakat_replication_lag_entries, (group, peer), entries
             # A stall is a pause of the event loop. All replicas share that loop, so do not add up their counts.
@@ -116,14 +114,14 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
 def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Callable[["NodeStatus"], float]], ...]:
     """Returns the metrics that have one value per replica, each with the function that reads the value."""
     return (
-        (metrics.raft_term, lambda each: each.core.term),
-        (metrics.raft_role, lambda each: ROLE_NUMBERS[each.core.role]),
-        (metrics.raft_commit_index, lambda each: each.core.commit_index),
+        (metrics.raft_term, lambda each: each.term),
+        (metrics.raft_role, lambda each: ROLE_NUMBERS[each.role]),
+        (metrics.raft_commit_index, lambda each: each.commit_index),
         (metrics.raft_applied_index, lambda each: each.applied_index),
-        (metrics.raft_elections_total, lambda each: each.core.elections),
-        (metrics.raft_leader_changes_total, lambda each: each.core.leader_changes),
+        (metrics.raft_elections_total, lambda each: each.elections),
+        (metrics.raft_leader_changes_total, lambda each: each.leader_changes),
         (metrics.raft_election_timeout_seconds, lambda each: each.election_timeout_ms / 1000),
-        (metrics.mufakat_has_leader, lambda each: each.core.leader != NO_NODE),
+        (metrics.mufakat_has_leader, lambda each: each.leader != NO_NODE),
         (metrics.mufakat_apply_lag_entries, lambda each: each.lag),
         (metrics.mufakat_log_memory_bytes, lambda each: each.log_memory_bytes),
         (metrics.mufakat_log_disk_bytes, lambda each: each.log_bytes),
@@ -159,7 +157,7 @@ def watch_pauses(context: NodeContext) -> None:
     pauses.sample_scheduler()
     context.history.follow(lambda seconds, intervals: pauses.sample_scheduler())
     for node in context.nodes.values():
-        node.pulse.listeners.append(pauses.measure_usage)
+        node.on_pulse(pauses.measure_usage)
 
 
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
@@ -205,13 +203,10 @@ def link_observers(metrics: Metrics) -> Observers:
     )
 
 
-def watch_links(metrics: Metrics, links: Mapping[NodeId, "PeerLink"]) -> None:
-    def connected() -> Iterable[Row]:
-        return [((peer,), link.connected) for peer, link in links.items()]
-
-    metrics.mufakat_peer_connected.watch(connected)
+def watch_links(metrics: Metrics, connected: Callable[[], Mapping[NodeId, bool]]) -> None:
+    metrics.mufakat_peer_connected.watch(lambda: [((peer,), is_up) for peer, is_up in connected().items()])
     # Export a zero, so that the series exists before the first message is dropped.
-    metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in links])
+    metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in connected()])
 
 
 class _SingleMetric:

@@ -124,7 +124,7 @@ async def finish_restore(call: Call, body: FinishBody) -> Restarting:
 def _restores(call: Call, group: str) -> IncomingRestores:
     """Returns the node's restores. Raises ApiError unless the node can be restored in this group."""
     context = call.context
-    if context.nodes[single_group(call, group)].admitted:
+    if context.nodes[single_group(call, group)].status().admitted:
         raise refused("restore_refused", f"This node has data of `{group}`. A restore never overwrites data.")
     if context.settings.is_added:
         raise refused("restore_refused", "This node is not an initial member. It joins after the restore.")

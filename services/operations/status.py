@@ -4,11 +4,11 @@ These operations report only local state and never wait for the cluster, so they
 """
 
 import os
-from dataclasses import asdict
 from typing import TYPE_CHECKING, Literal
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
+from msgspec.structs import asdict
 
 from mufakat_server.raft.core.types import Role
 from mufakat_server.services.base.api.advertising import redis_address_for, site_for
@@ -187,7 +187,7 @@ async def health(call: Call, body: NoQuery) -> Health:
     context = call.context
     groups = {group: _group_health(context, node.status()) for group, node in _nodes(context)}
     flat = next(iter(groups.values()), GroupHealth(id=context.node_id, node=context.node_id))
-    return Health(**msgspec.structs.asdict(flat), cluster=context.reported_cluster_id, groups=groups)
+    return Health(**asdict(flat), cluster=context.reported_cluster_id, groups=groups)
 
 
 @operations.answers("node.livez", get("/livez"), right="public")
@@ -226,7 +226,7 @@ async def status(call: Call, body: NoQuery) -> Status:
         added_nodes=context.settings.added_addresses,
         site={group: list(addresses) for group, addresses in site_for(context.settings, call.authority).items()},
         groups={group: _group_status(context, group, each) for group, each in statuses.items()},
-        empty=[group for group, node in _nodes(context) if not node.admitted],
+        empty=[group for group, each in statuses.items() if not each.admitted],
         not_ready=_reasons_not_ready(context),
         refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
         too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},
@@ -253,7 +253,7 @@ def warnings(context: NodeContext) -> list[str]:
     if context.token_file_problem:
         found.append(f"the token file is unusable, so its last tokens stay valid: {context.token_file_problem}")
     for group, node in _nodes(context):
-        if count := node.payloads.damaged:
+        if count := node.status().damaged_payloads:
             found.append(f"{group} has damaged payloads ({count}); run `mufakat repair {context.node_id}`")
     if not context.tokens.are_required:
         found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")
@@ -266,8 +266,7 @@ def is_alone(context: NodeContext) -> bool:
     """Returns True if this is the only node, both in the settings and in the membership of every group."""
     if context.settings.peers or context.settings.join:
         return False
-    groups = [node.status().core for node in context.nodes.values()]
-    return all(len(group.voters) + len(group.learners) <= 1 for group in groups)
+    return all(len(node.configuration.members) <= 1 for node in context.nodes.values())
 
 
 def role_name_of(role: Role) -> RoleName:
@@ -294,24 +293,22 @@ def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
     return GroupHealth(
         id=context.node_id,
         node=context.node_id,
-        role=ROLE_NUMBERS[found.core.role],
-        role_name=role_name_of(found.core.role),
-        term=found.core.term,
-        leader=found.core.leader or None,
-        commit_index=found.core.commit_index,
+        role=ROLE_NUMBERS[found.role],
+        role_name=role_name_of(found.role),
+        term=found.term,
+        leader=found.leader or None,
+        commit_index=found.commit_index,
         applied_index=found.applied_index,
     )
 
 
 def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> GroupStatus:
-    """Combines the fields of `/health` with the status of the replica, its Raft core and its state machine."""
+    """Combines the fields of `/health` with the status of the replica and of its state machine."""
     machine = context.nodes[group].machine
     further = {**asdict(found), "version": machine.version, "known": machine.known}
-    core = further.pop("core")
-    core["vote"] = core["vote"] or None
+    further["vote"] = further["vote"] or None
     further["life"] = further["life"] or None
-    further["damaged_payloads"] = context.nodes[group].payloads.damaged
     further["peer_lags"] = dict(found.replication_lags)
     further["uptime_s"] = further.pop("uptime_ms") / 1000
-    health = msgspec.structs.asdict(_group_health(context, found))
-    return msgspec.convert({**core, **further, "ready": found.ready, **health}, GroupStatus)
+    health = asdict(_group_health(context, found))
+    return msgspec.convert({**further, "ready": found.ready, **health}, GroupStatus)

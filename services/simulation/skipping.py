@@ -12,9 +12,10 @@ The timers in `TASKS` and `CALLS` are postponed by the skipped time. A skip neve
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from mufakat_server.raft.core.types import Role
+from mufakat_server.services.app import Node
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.apply import is_blocked
@@ -144,13 +145,13 @@ class Skipping:
                     each.core.cluster_time.received_ms += by_ms
         self._loop.skip(by_ms * 1000, lambda timer: timer.creator not in CLOCK_READERS and self._may_be_late(timer))
 
-    def _awake(self, group: str) -> list[Replica]:
+    def _awake(self, group: str) -> list[Node]:
         nodes = self._world.nodes.values()
         awake = [node.context for node in nodes if node.context is not None and not node.is_frozen]
-        replicas = [context.nodes[group] for context in awake if group in context.nodes]
+        replicas = [cast(Node, context.nodes[group]) for context in awake if group in context.nodes]
         return [each for each in replicas if each.machine.has_state]
 
-    def _leading(self) -> list[Replica]:
+    def _leading(self) -> list[Node]:
         return [
             each for group in self._world.groups for each in self._awake(group) if each.core.state.role is Role.LEADER
         ]

@@ -158,7 +158,7 @@ class World:
             if context is None or set(context.nodes) != set(self.groups) or context.starting:
                 return False
             for replica in context.nodes.values():
-                if not replica.admitted or not replica.core.state.leader:
+                if not replica.leader or not replica.status().admitted:
                     return False
         return all(self.leader(group) for group in self.groups)
 
@@ -177,7 +177,7 @@ class World:
         for node in self.nodes.values():
             replica = node.context.nodes.get(group) if node.context is not None else None
             if replica is not None and replica.leads and not node.is_frozen:
-                leading.append((replica.core.state.term, node))
+                leading.append((replica.term, node))
         return max(leading, key=lambda each: each[0])[1] if leading else None
 
     def cut(self, one: str, other: str, *, both_ways: bool = True) -> None:

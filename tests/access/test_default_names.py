@@ -26,13 +26,13 @@ class Teams:
 
     def __init__(self, cluster):
         self.cluster, self.log, self.keys = cluster, cluster.log, []
-        append = self.log.append
+        append = self.log.commit
 
         def record(entry):
             self.keys.append(unpack_command(entry)[2])
             return append(entry)
 
-        self.log.append = record
+        self.log.commit = record
 
     def restart(self, *lines):
         for context in self.cluster.hosts.values():
@@ -154,11 +154,11 @@ async def test_node_that_has_not_applied_the_upgrade_does_not_repeat_a_request(t
     async with serving_teams("queue") as twin:
         twin.upgrade()
         twin.restart(B)
-        entries, append = [], twin.log.append
-        twin.log.append = lambda entry: entries.append(entry) or append(entry)
+        entries, append = [], twin.log.commit
+        twin.log.commit = lambda entry: entries.append(entry) or append(entry)
         first = await twin.push("b")
 
-    teams.cluster.replica().before_append = lambda: (teams.upgrade(), teams.log.append(*entries))
+    teams.cluster.replica().before_append = lambda: (teams.upgrade(), teams.log.commit(*entries))
     retry = await teams.push("b")
 
     assert replayed(first) == retry

@@ -3,17 +3,20 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from types import SimpleNamespace
 from typing import Any
 
 from aiohttp.test_utils import TestClient
 
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.errors import OutcomeUnknown, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.config import NodeConfig
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.types import Configuration, Role, SnapshotMeta
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.pulse import Pulse
+from mufakat_server.raft.replica import LeaderLog, Peers, RaftReplica, RequestTimeouts
+from mufakat_server.raft.reporting.status import NodeStatus
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import encode_command
@@ -21,17 +24,20 @@ from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.protocols.http.routes import FAST_PATH
 from mufakat_server.services.server.web_app import application
 from tests.helpers import NodeServer, eventually
-from tests.services.over_stream import Over, fake_status, over_http
+from tests.services.over_stream import Over, over_http
 
 
-class SharedLog:
-    """Replaces Raft: applies each command on every node in the same order. Tests advance the cluster time."""
+class SharedLog(LeaderLog):
+    """Replaces Raft: applies each command on every node in the same order. Tests advance the cluster time. The
+    first node leads for ever."""
 
     def __init__(self, service: str) -> None:
-        self.service = SERVICES[service]
+        self.group, self.service = service, SERVICES[service]
         self.nodes: list[Replica] = []
         self.index = 0
+        self.term = 1
         self.time_ms = 1000
+        self.gate: Callable[[bytes], bool] | None = None
         #: If set, every proposal raises this error, including proposals that are waiting for their result.
         self.broken: RaftError | None = None
         #: If not None, results are delayed until this event is set.
@@ -44,19 +50,19 @@ class SharedLog:
     def flush(self) -> None:
         commands, self.unapplied = self.unapplied, []
         for command in commands:
-            self.append(command)
+            self.commit(command)
         if commands and (hook := self.after_apply):
             self.after_apply = None
             hook()
 
-    def append(self, command: bytes) -> dict[str, Any]:
+    def commit(self, command: bytes) -> dict[str, Any]:
         """Applies the command on all nodes and returns the results by node id."""
         self.flush()
         self.index += 1
         return {node.id: node.carry_out(ApplyContext(self.index, self.time_ms), command) for node in self.nodes}
 
     def apply(self, command: Any) -> dict[str, Any]:
-        return self.append(encode_command(command))
+        return self.commit(encode_command(command))
 
     def advance(self, after_ms: int) -> None:
         """Applies an entry that only advances the cluster time."""
@@ -68,68 +74,128 @@ class SharedLog:
             node.machine.advance(context)
             node.announce(context)
 
+    # `LeaderLog`
 
-class Core:
-    """A fake Raft core, which is also its own log and leases. The first node leads for ever."""
+    def last_index(self):
+        return self.index + len(self.unapplied)
 
-    opening_index = term_start_index = 0
-    transfer, snapshot = SimpleNamespace(to=""), SimpleNamespace(index=0)
-    configuration = SimpleNamespace(members=())
-    timeouts = SimpleNamespace(factor=1, awake_ms=lambda since_ms, now_ms: 0)
+    def last_time_ms(self):
+        return self.time_ms
 
-    def __init__(self, shared: SharedLog, leader: str) -> None:
-        self._shared = shared
-        self.state = SimpleNamespace(leader=leader, term=1)
-        self.log = self.leases = self
+    next_time_ms = last_time_ms
 
-    now_ms = last_time_ms = property(lambda self: self._shared.time_ms)
-    durable_index = property(lambda self: self._shared.index)
-    last_index = property(lambda self: self._shared.index + len(self._shared.unapplied))
+    def period(self):
+        return self.term, 0
 
-    @property
-    def released_index(self) -> int:
-        return self._shared.index if self._shared.way is None or self._shared.way.is_set() else 0
+    def is_open(self):
+        return True
 
-    def announce_commit(self) -> None:
-        """All nodes apply each entry together."""
+    has_applied_opening = is_open
 
-    def term_at(self, index: int) -> int:
-        return self.state.term
+    def open(self, command):
+        if command is not None:
+            self.commit(command)
 
-    def cluster_time_ms(self, now_ms: int) -> int:
-        return self._shared.time_ms
-
-    def propose(self, commands: list[bytes], now_ms: int, asker: str = "") -> int:
-        for node in self._shared.nodes:
+    def append(self, command, asker):
+        for node in self.nodes:
             if node.id == asker:
                 node.let_intruder_in()
-        self._shared.unapplied += commands
-        return self.last_index
+        self.unapplied.append(command)
+        return self.last_index()
+
+    def advance_time(self):
+        self.advance(0)
+
+    def announce_commit(self):
+        """All nodes apply each entry together."""
+
+    def set_gate(self, must_wait):
+        self.gate = must_wait
+
+    def is_review_due(self):
+        return False
+
+    def review_held(self):
+        """A held proposal watches the gate itself."""
 
 
-class Replica:
-    """A fake `raft.node.RaftNode` with only the members that operations use."""
+class NoTimeouts(RequestTimeouts):
+    def extension(self, deadline_ms, *, wait_ms=0):
+        return None
+
+    def admission(self, deadline_ms):
+        return None
+
+    def is_stuck(self, since_ms, timeout_ms, now_ms):
+        return False
+
+    has_timed_out = is_stuck
+
+    def stretched_ms(self, timeout_ms):
+        return timeout_ms
+
+    def awake_ms(self, since_ms, now_ms=None):
+        return 0
+
+
+class LocalPeers(Peers):
+    """Delivers the messages of requests, and drops the periodic beacons."""
 
     def __init__(self, node_id: str, log: SharedLog) -> None:
-        self.id = node_id
+        self._id, self._log = node_id, log
+        self._probes, self._beacons = {}, {}
+
+    def _at(self, peer):
+        return next(node.peers for node in self._log.nodes if node.id == peer)
+
+    def is_connected(self, peer):
+        return True
+
+    def is_old(self, peer):
+        return False
+
+    async def ask_leader(self, question):
+        return self._log.nodes[0].service.answer(question)
+
+    async def probe(self, peer, question):
+        return self._at(peer)._probes[question]()
+
+    def send_beacon(self, peer, question, body):
+        return False
+
+    def send_in_turn(self, peer, question, body):
+        asyncio.get_running_loop().call_soon(self._at(peer)._beacons[question], self._id, body)
+        return True
+
+    def answer_probes(self, question, handler):
+        self._probes[question] = handler
+
+    def receive_beacons(self, question, handler):
+        self._beacons[question] = handler
+
+
+class Replica(RaftReplica):
+    """A replica on a `SharedLog`."""
+
+    machine = peers = leader_log = leader = leads = None
+    deadlines, configuration = NoTimeouts(), Configuration(())
+    term = property(lambda self: self.log.term)
+    #: False if the local disk has none of the entries yet.
+    is_durable = True
+
+    def __init__(self, node_id: str, log: SharedLog) -> None:
+        self.id, self.group = node_id, log.group
         self.machine = log.service.replicated()
-        self.log = log
+        self.log = self.leader_log = log
         self.subscribers: list[tuple[str, Callable[[Any], None]]] = []
         #: Number of calls to `read_index`.
         self.read_rounds = 0
         self.is_current = True
-        self.config = SimpleNamespace(request_timeout_ms=60_000, leader_wait_ms=60_000)
-        self.deadlines = SimpleNamespace(
-            extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None, is_stuck=lambda *_: False
+        self.config = NodeConfig(
+            group=log.group, core=CoreConfig(id=node_id), voters=(), request_timeout_ms=60_000, leader_wait_ms=60_000
         )
-        self.core, self.leads = Core(log, (log.nodes or [self])[0].id), not log.nodes
-        self.queries = SimpleNamespace(
-            ask_leader=self._ask_leader, probes={}, beacons={}, is_connected=lambda peer: True,
-            is_old=lambda peer: False, answer_here=lambda question: b"", send_beacon=lambda *_: False,
-        )  # fmt: skip
-        self.proposals = SimpleNamespace(gate=None, held=[], review_held=lambda now_ms, hold_ms_max: None)
-        self.pulse, self.has_majority, self.is_disk_full = Pulse(), lambda: True, False
-        self.payloads = SimpleNamespace(files=SimpleNamespace(used_bytes=0))
+        self.leader, self.leads = (log.nodes or [self])[0].id, not log.nodes
+        self.peers, self.pulse = LocalPeers(node_id, log), Pulse()
         self.turn_hooks: dict[Callable[[int], None], None] = {}
         self._turn: asyncio.Handle | None = None
         self._is_woken = False
@@ -162,13 +228,24 @@ class Replica:
         # Like a heartbeat.
         self.wake(0.01)
 
-    def send(self, beacon: Any) -> bool:
-        receiver = next(node for node in self.log.nodes if node.id == beacon.to)
-        asyncio.get_running_loop().call_soon(receiver.queries.beacons[beacon.question], self.id, beacon.body)
-        return True
+    def add_turn_hook(self, hook):
+        self.turn_hooks[hook] = None
 
-    async def _ask_leader(self, question: bytes) -> bytes:
-        return self.log.nodes[0].service.answer(question)
+    def remove_turn_hook(self, hook):
+        self.turn_hooks.pop(hook, None)
+
+    def on_stop(self, hook):
+        self.shutdown_hooks.append(hook)
+
+    def on_pulse(self, listener):
+        self.pulse.listeners.append(listener)
+        return lambda: self.pulse.listeners.remove(listener)
+
+    def hurry_pulse(self, due_ms):
+        """Only tests run a pulse."""
+
+    def wait_until(self, holds):
+        return self.pulse.wait_until(holds)
 
     def carry_out(self, context: ApplyContext, command: bytes) -> dict[str, Any]:
         answer = self.machine.apply(context, command)
@@ -180,7 +257,7 @@ class Replica:
             self.tell(topic, body)
         self.wake()
 
-    def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> Awaitable[dict[str, Any]]:
+    def propose(self, command, *, is_cleanup=False, on_undelivered=None, shares=False, deadline_ms=0):
         self.let_intruder_in()
         if self.closed is not None and not is_cleanup:
             raise self.closed
@@ -189,9 +266,9 @@ class Replica:
             raise trouble if isinstance(trouble, RaftError) else trouble(command)
         if self.log.broken is not None:
             raise self.log.broken
-        if self.log.nodes[0].proposals.gate is not None:
+        if self.log.gate is not None:
             return self._after_gate(command)
-        return self._answered(self.log.append(command)[self.id])
+        return self._answered(self.log.commit(command)[self.id])
 
     def let_intruder_in(self) -> None:
         intruder, self.before_append = self.before_append, None
@@ -199,10 +276,9 @@ class Replica:
             intruder()
 
     async def _after_gate(self, command: bytes) -> dict[str, Any]:
-        proposals = self.log.nodes[0].proposals
-        if proposals.gate is not None and proposals.gate(command):
-            await eventually(lambda: proposals.gate is None)
-        return await self._answered(self.log.append(command)[self.id])
+        if self.log.gate is not None and self.log.gate(command):
+            await eventually(lambda: self.log.gate is None)
+        return await self._answered(self.log.commit(command)[self.id])
 
     async def _answered(self, answer: dict[str, Any]) -> dict[str, Any]:
         if self.log.way is not None:
@@ -213,7 +289,7 @@ class Replica:
 
     def lose(self, command: bytes) -> OutcomeUnknown:
         """Applies the command but loses its result. Add this method to `troubles` to inject the fault."""
-        self.log.append(command)
+        self.log.commit(command)
         return OutcomeUnknown("the leader was lost")
 
     def tell(self, topic: str, body: Any) -> None:
@@ -238,10 +314,9 @@ class Replica:
         restored = self.log.service.replicated()
         restored.restore(list(self.machine.snapshot()))
         self.machine, self.subscribers = restored, heard
-        for node in self.log.nodes:
-            # A node installs no snapshot during a term in which it leads.
-            node.core.state.term += self.leads
-        self.tell(RESTORED_TOPIC, SimpleNamespace(index=self.log.index))
+        # A node installs no snapshot during a term in which it leads.
+        self.log.term += self.leads
+        self.tell(RESTORED_TOPIC, SnapshotMeta(self.log.index))
 
     async def read_index(self, deadline_ms: int = 0) -> int:
         index = self.log.index
@@ -256,20 +331,52 @@ class Replica:
         self.subscribers.append((topic, callback))
         return lambda: self.subscribers.remove((topic, callback))
 
-    @property
-    def applier(self) -> Any:
-        return SimpleNamespace(applied_index=self.log.index, applied_time_ms=self.log.time_ms)
+    def applied_index(self):
+        return self.log.index
 
-    @property
-    def released(self) -> Any:
-        """All nodes apply an entry at once, so every entry is released."""
-        return SimpleNamespace(index=self.log.index, wait=lambda index: asyncio.sleep(0))
+    def released_index(self):
+        return self.log.index if self.log.way is None or self.log.way.is_set() else 0
+
+    async def wait_released(self, index):
+        await (asyncio.sleep(0) if index <= self.released_index() else self.log.way.wait())
 
     def cluster_time_ms(self) -> int:
         return self.log.time_ms
 
-    def status(self) -> Any:
-        return fake_status(applied_index=self.log.index, ready=True, disk_full=False)
+    applied_time_ms = cluster_time_ms
+
+    def has_majority(self):
+        return True
+
+    has_applied_term = has_majority
+
+    def silence_ms(self, member):
+        return 0 if self.leads else None
+
+    def why_no_leader(self):
+        return NoLeader("no leader is known yet")
+
+    def why_no_writes(self):
+        return self.closed
+
+    def request_snapshot(self):
+        """There is no disk, so all payloads stay in the state."""
+
+    def stored_payload_bytes(self):
+        return 0
+
+    async def read_payloads(self, listed):
+        return {}
+
+    def status(self) -> NodeStatus:
+        index = self.log.index
+        return NodeStatus(
+            id=self.id, group=self.group, role=Role.LEADER if self.leads else Role.FOLLOWER, term=self.term, vote="",
+            leader=self.leader, first_index=1, last_index=index, durable_index=index if self.is_durable else 0,
+            commit_index=index, applied_index=index, voters=(), learners=(), elections=0, leader_changes=0,
+            rejected_messages=0, cluster_time_ms=self.log.time_ms, not_ready_reason="", connected=(), proposals=0,
+            reads=0, stalls=0, uptime_ms=0, log_bytes=0, snapshot_index=0,
+        )  # fmt: skip
 
     def connected_peers(self) -> tuple[str, ...]:
         return tuple(each.id for each in self.log.nodes if each is not self and each.closed is None)

@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qsl
 
@@ -49,11 +48,6 @@ class StreamResponse:
 
     async def read(self) -> bytes:
         return self._body
-
-
-def fake_status(**known: Any) -> Any:
-    """Returns a fake node status without members, which is enough for the stream's greeting."""
-    return SimpleNamespace(addresses=(), core=SimpleNamespace(voters=(), learners=()), **known)
 
 
 class StreamClient:

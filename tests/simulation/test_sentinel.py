@@ -206,7 +206,7 @@ def test_a_pause_of_the_whole_host_switches_no_client(world, order, seconds):
 
 
 def test_a_master_whose_streams_break_or_are_backed_up_is_kept(world):
-    heard, queries = listen(world, "n3", AGREED_NAME), world.nodes["n1"].context.nodes["cache"].queries
+    heard, queries = listen(world, "n3", AGREED_NAME), world.nodes["n1"].context.nodes["cache"].peers
 
     queries.send_beacon = lambda *_: True
     for link in queries._transport._links.values():
@@ -286,7 +286,7 @@ def test_probes_replace_the_beacons_of_an_older_release(world, fault, seconds):
     world.sleep(2)
     first = masters(world, AGREED_NAME).index("declined")
     master, heard = world.nodes[NODES[first]], listen(world, NODES[first - 1], AGREED_NAME)
-    reply = master.context.nodes["cache"].queries.answer_here(b"")
+    reply = master.context.nodes["cache"].peers.answer_here(b"")
 
     world.sleep(3)
     assert (heard, unpacker(tuple[int, tuple[str, int]])(reply)[1]) == ([], (master.name, REDIS_PORT))
@@ -301,7 +301,7 @@ def test_probes_replace_the_beacons_of_an_older_release(world, fault, seconds):
 def test_a_peer_of_an_older_release_is_named_only_if_no_other_node_is_left(world):
     disable_beacons(world)
     for node in ("n1", "n2"):
-        world.nodes[node].context.nodes["cache"].queries.probes[b""] = lambda: b""
+        world.nodes[node].context.nodes["cache"].peers.answer_probes(b"", lambda: b"")
     world.sleep(1)
 
     assert masters(world, "mufakat", ["n3"]) == masters(world, AGREED_NAME, ["n3"]) == ["n3"]

@@ -159,7 +159,7 @@ class Call(ABC, Generic[MachineT]):
 
         Raises:
             NotKnownToAll: the command needs a newer log format than some members support.
-            RaftError: see `RaftNode.propose`.
+            RaftError: see `RaftReplica.propose`.
             ApiError: 400, the idempotency key is invalid.
         """
         return self.replicate_at(self.node(), command, step=step)
@@ -183,7 +183,7 @@ class Call(ABC, Generic[MachineT]):
     ) -> ResultT:
         def is_stored(key: str) -> bool:
             # Another token may have had the same default name. Its responses belong to other requests.
-            return node.machine.idempotency.has_request(key + suffix, mark, node.applier.applied_time_ms)
+            return node.machine.idempotency.has_request(key + suffix, mark, node.applied_time_ms())
 
         while True:
             # This node has applied the entry that rejects a key, so it never chooses that key again.
@@ -202,7 +202,7 @@ class Call(ABC, Generic[MachineT]):
         service's state machine. Read from it before the next `await`.
 
         Raises:
-            RaftError: see `RaftNode.read_index`.
+            RaftError: see `RaftReplica.read_index`.
         """
         node = self.node()
         await node.read_index(self.deadline_ms)

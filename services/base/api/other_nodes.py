@@ -23,7 +23,7 @@ def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[s
     members: set[str] = set()
     for each in statuses:
         addresses = {**dict(each.addresses), **addresses}
-        members |= {*each.core.voters, *each.core.learners}
+        members |= {*each.voters, *each.learners}
     return {node_id: addresses.get(node_id) for node_id in sorted(members or settings.cluster)}
 
 

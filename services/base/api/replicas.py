@@ -1,19 +1,22 @@
 """Finds the replica of a group on this node, and rejects requests for a group with damaged data."""
 
+from typing import TypeVar
+
 from mufakat_server.services.base.node.damaged import DamagedGroup
-from mufakat_server.services.base.replicated.replica import Replica
 
 from .errors import refused
 
+Value = TypeVar("Value")
 
-class GroupNodes(dict[str, Replica]):
-    """The replicas on this node by group. Looking up a group with damaged data raises `ApiError` (503)."""
+
+class ByGroup(dict[str, Value]):
+    """Has a value for each group of this node. Looking up a group with damaged data raises `ApiError` (503)."""
 
     def __init__(self, damaged: dict[str, DamagedGroup]) -> None:
         super().__init__()
         self.damaged = damaged
 
-    def __missing__(self, group: str) -> Replica:
+    def __missing__(self, group: str) -> Value:
         found = self.damaged.get(group)
         if found is None:
             raise KeyError(group)

@@ -24,6 +24,7 @@ from .parts import Parts
 from .tls_setup import Encryption
 
 if TYPE_CHECKING:
+    from mufakat_server.raft.administration import Administration
     from mufakat_server.raft.transport.partition import Partition
     from mufakat_server.services.base.replicated.replica import Replica
 
@@ -43,6 +44,8 @@ class NodeContext:
     boot: str
     #: The replicas on this node, by group.
     nodes: Mapping[str, "Replica"]
+    #: The operator's access to the same replicas.
+    admins: Mapping[str, "Administration"] = field(default_factory=dict, kw_only=True)
     #: Clocks, random number generator and file system.
     environment: Environment = SYSTEM
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
@@ -116,14 +119,14 @@ class NodeContext:
             ApiError: 503, the group's data is damaged. The node then has no local parts of its service either.
         """
         if group in self.damaged:
-            self.nodes[group]  # The lookup raises the error (`GroupNodes`).
+            self.nodes[group]  # The lookup raises the error (`ByGroup`).
         if group in self.starting:
             await self.starting[group].wait(deadline_ms)
 
     def note_client_left(self, operation: str, group: str) -> None:
         """Counts an aborted request as failed if the group has no leader. Otherwise the metrics would show no
         failures for clients whose timeout is shorter than the node's wait for a leader."""
-        if group in self.nodes and not self.nodes[group].core.state.leader:
+        if group in self.nodes and not self.nodes[group].leader:
             self.metrics.given_up[operation, group] += 1
 
     def new_waiter_id(self) -> str:

@@ -43,8 +43,8 @@ async def watch_data(context: NodeContext) -> None:
         return None if space is None or context.on_disk_space is None else context.on_disk_space(space)
 
     def on_missing(error: OSError) -> None:
-        for node in context.nodes.values():
-            node.fail(error)
+        for admin in context.admins.values():
+            admin.fail(error)
 
     data_dir = Path(context.settings.data_dir)
     directories = [data_dir, *(data_dir / group for group in context.nodes)]

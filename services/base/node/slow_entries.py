@@ -5,19 +5,18 @@ from collections import Counter
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.services.base.replicated.envelope import BATCH_OP, unpack_command
-from mufakat_server.services.base.replicated.replica import Replica
 
 logger = get_logger("services.node.entries")
 
 
-def log_slow_entry(node: Replica, entry: Entry, seconds: float) -> None:
+def log_slow_entry(group: str, entry: Entry, seconds: float, *, is_loading: bool) -> None:
     """Logs the entry, except during the replay at startup. No client is delayed then, and large entries would flood
     the output."""
-    if node.is_loading:
+    if is_loading:
         return
     logger.warning(
         "an entry took long to apply",
-        group=node.group, index=entry.index, command=command_in(entry), ms=round(seconds * 1000),
+        group=group, index=entry.index, command=command_in(entry), ms=round(seconds * 1000),
     )  # fmt: skip
 
 

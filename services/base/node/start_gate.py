@@ -13,12 +13,9 @@ from functools import partial
 from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import Overloaded, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, CURRENT_TOPIC, DROPPED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS, StepTimer
-from mufakat_server.raft.requests.startup_read import CURRENT_TOPIC
-from mufakat_server.raft.snapshots.snapshotter import DROPPED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 

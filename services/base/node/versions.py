@@ -7,11 +7,13 @@ every node with the new release. See `raft.versions` for the protocol and
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.telemetry.metric_families import Row
 from mufakat_server.common.telemetry.metrics import Metrics
+from mufakat_server.raft.administration import Administration
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.files import Files
@@ -42,25 +44,16 @@ async def begin_version0(node: Replica, directory: Path, files: Files) -> None:
     node.machine.begin_version0()
 
 
-async def raise_versions(node: Replica) -> None:
+async def raise_versions(node: Replica, admin: Administration) -> None:
     """Whenever this node leads, raises the log version to the highest one that all members support. Ends at the
     highest version of this node, because a log's version never falls."""
-    while not node.admitted or node.machine.version < node.machine.known:
-        maybe_raise(node)
+    while node.machine.version < node.machine.known or not node.status().admitted:
+        version = admin.version_to_raise()
+        if version is not None and (node.machine.version != VERSION_0 or version >= AFTER_VERSION_0):
+            # The next check tries again.
+            with suppress(ProposalRefused):
+                admin.raise_version(version, encode_command(RaiseVersion(version)))
         await asyncio.sleep(POLL_S)
-
-
-def maybe_raise(node: Replica) -> bool:
-    """Proposes an entry that raises the log version, if that is possible now. Returns True if it did."""
-    version = node.versions.to_raise()
-    if version is None or (node.machine.version == VERSION_0 and version < AFTER_VERSION_0):
-        return False
-    try:
-        node.versions.raise_to(version, encode_command(RaiseVersion(version)))
-    except ProposalRefused:
-        # Ignore the rejection, because the next check tries again.
-        return False
-    return True
 
 
 def watch_versions(metrics: Metrics, nodes: Mapping[str, Replica]) -> None:

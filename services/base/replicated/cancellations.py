@@ -57,7 +57,7 @@ class Cancellations(Generic[Item]):
         #: The pending items by name, in order of arrival.
         self._items: dict[Hashable, Item] = {}
         self._running: asyncio.Task[None] | None = None
-        node.shutdown_hooks.append(self.flush)
+        node.on_stop(self.flush)
 
     def __len__(self) -> int:
         return len(self._items)

@@ -18,14 +18,13 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import asdict, astuple
 
 from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
-from mufakat_server.raft.core.types import NOT_OPEN
 from mufakat_server.raft.errors import NotKnownToAll
 
 from .command import Command, ResultT
 from .versions import newest, since
 
 if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+    from mufakat_server.raft.replica import RaftReplica
 
 #: Command fields that can differ between retries of one request, for example because a retry uses another node.
 PER_ATTEMPT_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
@@ -36,7 +35,7 @@ BATCH_SINCE = 7
 
 
 def propose(
-    node: "RaftNode[Any]",
+    node: "RaftReplica[Any]",
     command: Command[ResultT],
     *,
     key: str | None = None,
@@ -47,11 +46,11 @@ def propose(
 ) -> Coroutine[Any, Any, ResultT]:
     """Proposes `command`. The coroutine returns the state machine's result after this node has applied the entry.
 
-    `key` and `fingerprint` identify the request for idempotency. See `RaftNode.propose` for the other arguments.
+    `key` and `fingerprint` identify the request for idempotency. See `RaftReplica.propose` for the other arguments.
 
     Raises:
         NotKnownToAll: the command was not proposed, because a member of the group may not support it yet.
-        RaftError: see `RaftNode.propose`.
+        RaftError: see `RaftReplica.propose`.
     """
     version = node.machine.version
     if newest[type(command)] > version and since(command) > version:
@@ -64,26 +63,16 @@ def propose(
     )
 
 
-def append_as_leader(node: "RaftNode[Any]", command: Command) -> None:
-    """Appends a command that is valid only in this leader's term. `propose` could forward it to a later leader.
-    If the term is not open yet (`RaftCore.open_term`), the command opens it.
-
-    Raises:
-        ProposalRefused: nothing was appended.
-    """
+def append_as_leader(node: "RaftReplica[Any]", command: Command) -> None:
+    """See `LeaderLog.open`."""
     assert since(command) <= node.machine.version
-    if node.core.opening_index == NOT_OPEN:
-        node.core.open_term(encode_command(command))
-    else:
-        node.core.propose([encode_command(command)], node.core.now_ms)
-    node.wake()
+    node.leader_log.open(encode_command(command))
 
 
-def append_encoded(node: "RaftNode[Any]", data: bytes, version: int, asker: str) -> int:
-    """Works like `append_as_leader` in an open term, for an encoded command of this log version. A client of the
-    node `asker` waits for it. Returns the log index. Outside a turn, the caller must wake the node."""
+def append_encoded(node: "RaftReplica[Any]", data: bytes, version: int, asker: str) -> int:
+    """Appends an encoded command of this log version. See `LeaderLog.append`."""
     assert version <= node.machine.version
-    return node.core.propose([data], node.core.now_ms, asker)
+    return node.leader_log.append(data, asker)
 
 
 def encode_command(

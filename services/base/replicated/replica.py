@@ -1,8 +1,8 @@
-"""Defines the type of a service's Raft node. `Replica[LockMachine]` is a replica of the lock group, and a plain
+"""Defines the type of a service's replica. `Replica[LockMachine]` is a replica of the lock group, and a plain
 `Replica` is one of any group."""
 
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.replica import RaftReplica
 
 from .machine import MachineT, ReplicatedMachine
 
-Replica = RaftNode[ReplicatedMachine[MachineT]]
+Replica = RaftReplica[ReplicatedMachine[MachineT]]

@@ -21,11 +21,9 @@ from msgspec import Struct
 from mufakat_server.common.loop_budget import LoopBudget
 from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.line import Transition
@@ -165,7 +163,7 @@ class Changes:
         self._history: deque[tuple[int, Sequence[Transition], int]] = deque()
         self._history_changes = self._history_characters = 0
         #: The history contains every change after this position.
-        self._kept_after: Position = (node.status().applied_index, LAST_NUMBER)
+        self._kept_after: Position = (node.applied_index(), LAST_NUMBER)
         self._last: Position = self._kept_after
         self._by_key: dict[str, list[Watcher]] = {}
         self._by_prefix: dict[str, list[Watcher]] = {}
@@ -187,7 +185,7 @@ class Changes:
 
     def now(self) -> Position:
         """Returns the position after the last entry that this node has applied."""
-        return (self._node.status().applied_index, LAST_NUMBER)
+        return (self._node.applied_index(), LAST_NUMBER)
 
     def watch(self, *, key: str | None, prefix: str, since: Position | None) -> Watcher:
         """Registers a watcher for one key, or for all keys with `prefix`. The caller must later call `leave`.

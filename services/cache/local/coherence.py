@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.snapshots.snapshotter import DROPPED_TOPIC
+from mufakat_server.raft.hooks import DROPPED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.directory import STATES, I

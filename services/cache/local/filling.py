@@ -32,9 +32,8 @@ from msgspec import Struct
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import StepTimer
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -158,7 +157,7 @@ class FillCoordinator:
         self._expired: OrderedDict[int, None] = OrderedDict()
         #: Tasks that have a `Fill` in progress.
         self._fill_tasks: set[asyncio.Task[Any]] = set()
-        node.shutdown_hooks.append(self._finish_fills)
+        node.on_stop(self._finish_fills)
         #: Number of waiting callers, and number of leases that were passed to callers since the start.
         self.waiting = 0
         self.granted = 0
@@ -190,7 +189,7 @@ class FillCoordinator:
 
         Raises:
             ApiError: 429 if this node has too many waiting callers, or if there are too many leases.
-            RaftError: see `RaftNode.propose`. The `Fill` is retried until `wait_s` has passed.
+            RaftError: see `RaftReplica.propose`. The `Fill` is retried until `wait_s` has passed.
         """
         if self._node.closed is not None:
             raise self._node.closed
@@ -220,7 +219,7 @@ class FillCoordinator:
             self._leave(key, wait_list, caller)
 
     def _on_timeout(self, caller: Caller) -> None:
-        if self._node.core.state.leader == NO_NODE:
+        if self._node.leader == NO_NODE:
             caller.settle(self._node.why_no_leader())
         else:
             caller.settle(OutcomeUnknown("no quorum confirmed the read in time"))

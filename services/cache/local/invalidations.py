@@ -125,5 +125,5 @@ async def pending_of(node: Replica, keys: Iterable[str]) -> list[list[str] | Non
     keys = tuple(keys)
     if not keys:
         return []
-    reply = await node.queries.ask_leader(pack(keys))
+    reply = await node.peers.ask_leader(pack(keys))
     return unpack(reply) if reply else [None] * len(keys)

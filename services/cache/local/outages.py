@@ -50,7 +50,7 @@ MEASURING_MS_MAX = 10_000
 _PROBE = b"clocks"
 _unpack_clocks = unpacker(tuple[str, int, int])
 
-#: A time in which cluster time runs without a stop: `(term, ClusterTime.since_ms)`.
+#: See `LeaderLog.period`.
 _Period = tuple[int, int]
 
 logger = get_logger("services.cache.outages")
@@ -86,9 +86,9 @@ class Outages:
         self._appended = (0, 0)
         # The margin ensures that the lost time counts as an outage, although the logged offsets are inexact.
         self.stop_ms_min = self._outage_ms_min + 2 * TOLERANCE_MS
-        node.queries.probes[_PROBE] = lambda: pack(tuple(self._clocks()))
-        node.queries.beacons[_PROBE] = self._on_report
-        node.pulse.listeners.append(self._report)
+        node.peers.answer_probes(_PROBE, self._answer_probe)
+        node.peers.receive_beacons(_PROBE, self._on_report)
+        node.on_pulse(self._report)
         node.subscribe(RAISED_TOPIC, lambda _: self._is_due.set())
 
     async def run(self) -> None:
@@ -97,21 +97,21 @@ class Outages:
             await self._is_due.wait()
             self._is_due.clear()
             if self._leads(self._measured):
-                await self._open_after_outage(self._period)
-            elif node.leads and node.applier.applied_index >= node.core.opening_index:
-                await self._refresh(self._period)
+                await self._open_after_outage(node.leader_log.period())
+            elif node.leads and node.leader_log.has_applied_opening():
+                await self._refresh(node.leader_log.period())
 
     def _report(self) -> None:
-        node, queries, now_ms = self._node, self._node.queries, self._node.now_ms()
+        node, now_ms = self._node, self._node.now_ms()
         if now_ms < self._report_due_ms:
             return
         self._report_due_ms = now_ms + round(REFRESH_SECONDS * 1000)
         if not node.leads:
-            queries.send_beacon(node.core.state.leader, _PROBE, queries.answer_here(_PROBE))
-        elif any(map(queries.is_old, node.core.configuration.members)):
+            node.peers.send_beacon(node.leader, _PROBE, self._answer_probe())
+        elif any(map(node.peers.is_old, node.configuration.members)):
             self._is_due.set()
         else:
-            self._on_report(node.id, queries.answer_here(_PROBE))
+            self._on_report(node.id, self._answer_probe())
 
     def _on_report(self, member: str, body: bytes) -> None:
         """A report may have been delayed, so it can only start a refresh."""
@@ -127,19 +127,18 @@ class Outages:
 
     def on_unopened_term(self) -> None:
         node = self._node
-        if self._leads(self._measured) or (node.core.state.term, node.applier.applied_index) < self._appended:
+        if self._leads(self._measured) or (node.term, node.applied_index()) < self._appended:
             return
         # In this order, a pause between the two readings cannot make the offsets too low.
         time_ms = node.cluster_time_ms()
         own = self._clocks().shifted(-time_ms)
         if not self._logged:
-            node.core.open_term(None)
-            node.wake()
+            node.leader_log.open(None)
         elif self._is_after_election(node.id, own):
             # The logged offsets of this node may be too high. Lowering all offsets would lengthen the next outage.
             self._append(0, max(0, self._lost_ms(node.id, own)), {node.id: Reading(own, own)})
         else:
-            self._measured = self._period
+            self._measured = node.leader_log.period()
             self._is_due.set()
 
     async def _open_after_outage(self, period: _Period) -> None:
@@ -154,8 +153,8 @@ class Outages:
             if node.now_ms() >= give_up_ms:
                 logger.warning("too few nodes reported their clocks, so values may expire late")
                 break
-            await asyncio.sleep(node.core.config.heartbeat_ms / 1000)
-        voters = node.core.configuration.voters
+            await asyncio.sleep(self._context.settings.heartbeat_ms / 1000)
+        voters = node.configuration.voters
         lost = {member: self._lost_ms(member, each.lowest) for member, each in readings.items()}
         outages = {each: lost[each] for each in lost if not self._is_after_election(each, readings[each].lowest)}
         outage_ms = max(0, quorum_value(outages, voters) - TOLERANCE_MS)
@@ -180,12 +179,11 @@ class Outages:
 
     def _append(self, outage_ms: int, lost_ms: int, readings: Mapping[str, Reading]) -> None:
         """Appends a `SetClocks` entry. The offsets of members without a reading grow by `lost_ms`."""
-        core = self._node.core
-        members = core.configuration.members
+        members = self._node.configuration.members
         offsets = {member: each.shifted(lost_ms) for member, each in self._logged.items() if member in members}
         offsets |= {member: each.highest for member, each in readings.items()}
         append_as_leader(self._node, SetClocks(outage_ms, tuple((each, *offsets[each]) for each in sorted(offsets))))
-        self._appended = core.state.term, core.log.last_index
+        self._appended = self._node.term, self._node.leader_log.last_index()
 
     def _lost_ms(self, member: str, now: Offsets) -> int:
         """Returns how much time the cluster time has lost by the clock of `member`."""
@@ -200,15 +198,14 @@ class Outages:
         logged = self._logged.get(member)
         return logged is not None and logged.boot == now.boot and self._lost_ms(member, now) < self._outage_ms_min
 
-    @property
-    def _period(self) -> _Period:
-        return self._node.core.state.term, self._node.core.cluster_time.since_ms
-
     def _leads(self, period: _Period | None) -> bool:
-        return self._node.leads and self._period == period
+        return self._node.leads and self._node.leader_log.period() == period
 
     def _is_majority(self, readings: Mapping[str, Reading]) -> bool:
-        return quorum_value(dict.fromkeys(readings, 1), self._node.core.configuration.voters) == 1
+        return quorum_value(dict.fromkeys(readings, 1), self._node.configuration.voters) == 1
+
+    def _answer_probe(self) -> bytes:
+        return pack(tuple(self._clocks()))
 
     def _clocks(self) -> Offsets:
         environment = self._context.environment
@@ -216,11 +213,11 @@ class Outages:
 
     async def _read_members(self) -> dict[str, Reading]:
         """Returns the readings of the members that reply. They are valid only within the current period."""
-        node, queries, readings = self._node, self._node.queries, dict[str, Reading]()
+        node, readings = self._node, dict[str, Reading]()
 
         async def read(member: str) -> None:
             sent_ms = node.cluster_time_ms()
-            reply = queries.answer_here(_PROBE) if member == node.id else await queries.probe(member, _PROBE)
+            reply = self._answer_probe() if member == node.id else await node.peers.probe(member, _PROBE)
             with suppress(WireError):
                 clocks = Offsets(*_unpack_clocks(reply or b""))
                 readings[member] = Reading(clocks.shifted(-node.cluster_time_ms()), clocks.shifted(-sent_ms))
@@ -229,7 +226,7 @@ class Outages:
 
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as limit:
-                await asyncio.gather(*map(read, node.core.configuration.members))
+                await asyncio.gather(*map(read, node.configuration.members))
         # A pause spoils the readings, but ends the period only in the node's next turn. So let that turn run first.
         node.wake()
         await asyncio.sleep(0)

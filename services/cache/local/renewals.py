@@ -11,9 +11,8 @@ import asyncio
 from contextlib import suppress
 
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
@@ -58,10 +57,10 @@ class Renewals:
 
         Raises:
             ApiError: 429 if this node has too many open requests.
-            RaftError: see `RaftNode.propose`.
+            RaftError: see `RaftReplica.propose`.
         """
         node = self._node
-        if node.applier.applied_index < token or node.machine.version < RenewLeases.SINCE:
+        if node.applied_index() < token or node.machine.version < RenewLeases.SINCE:
             # Another node may have granted the lease.
             await node.read_index(deadline_ms)
         if node.machine.version < RenewLeases.SINCE:

@@ -39,7 +39,7 @@ async def drop_absent_waiters(context: NodeContext, node: Replica[LockMachine]) 
         if node.leads and node.machine.inner.boots:
             await asyncio.sleep(LOOK_S)
         else:
-            await node.pulse.wait_until(lambda: node.machine.inner.boots and (node.leads or has_late_waiters()))
+            await node.wait_until(lambda: node.machine.inner.boots and (node.leads or has_late_waiters()))
         if has_late_waiters():
             await _drop_own(node, drop_earlier_boots)
         for absent in absent_nodes(node, context.settings.waiter_gone_ms):

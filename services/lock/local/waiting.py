@@ -19,14 +19,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.idempotency import CANCELLED
@@ -166,7 +164,7 @@ class LockWaits:
         """Proposes a request that may wait, and returns its final result.
 
         Raises:
-            RaftError: see `RaftNode.propose`. The request is then cancelled, unless it was certainly not applied.
+            RaftError: see `RaftReplica.propose`. The request is then cancelled, unless it was certainly not applied.
         """
         wait = self._waits[command.waiter] = Wait(command)
         freezes = self._freezes

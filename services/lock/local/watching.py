@@ -11,14 +11,12 @@ from contextlib import suppress
 from hashlib import blake2b
 
 from mufakat_server.common.wire import pack
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotKnownToAll, RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import from_raft, refused
 from mufakat_server.services.base.api.operation import Event
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..answers import Holders, WatchedHolder
@@ -59,7 +57,7 @@ class LockWatches:
         Raises:
             ApiError: 429 if this node has too many watches. 503, after all buffered events, if it stops or loses
                 its leader.
-            RaftError: see `RaftNode.read_index`.
+            RaftError: see `RaftReplica.read_index`.
         """
         machine = await call.linearizable()
         if self._node.closed is not None:

@@ -62,24 +62,22 @@ async def read_log(call: Call, body: LogQuery) -> Log:
     A token with prefixes sees only its own names.
     """
     group = single_group(call, body.group)
-    node = call.context.nodes[group]
-    log, state = node.core.log, node.core.state
+    status, admin = call.context.nodes[group].status(), call.context.admins[group]
 
     def described(entry: Entry, *, committed: bool) -> LogEntry:
         return LogEntry(entry.index, entry.term, describe_entry(entry, call.prefixes), committed)
 
-    last = min(body.to or log.last_index, log.last_index)
-    indexes = range(max(log.first_index, last - body.limit + 1), last + 1)
+    entries = admin.entries(body.to or status.last_index, body.limit)
     return Log(
         node=call.context.node_id,
         group=group,
-        role_name=role_name_of(state.role),
-        term=state.term,
-        leader=state.leader or None,
-        first_index=log.first_index,
-        last_index=log.last_index,
-        commit_index=log.commit_index,
-        applied_index=node.status().applied_index,
-        entries=[described(log.entry(index), committed=index <= log.commit_index) for index in indexes],
-        overwritten=[described(entry, committed=False) for entry in log.overwritten()[-body.limit :]],
+        role_name=role_name_of(status.role),
+        term=status.term,
+        leader=status.leader or None,
+        first_index=status.first_index,
+        last_index=status.last_index,
+        commit_index=status.commit_index,
+        applied_index=status.applied_index,
+        entries=[described(entry, committed=entry.index <= status.commit_index) for entry in entries],
+        overwritten=[described(entry, committed=False) for entry in admin.overwritten_entries()[-body.limit :]],
     )

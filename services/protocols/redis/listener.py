@@ -90,7 +90,7 @@ class RedisListener:
         context.parts[SlowCommands] = SlowCommands()
         self._monitors = Monitors()
         detector = context.parts[AbandonedCommandDetector] = AbandonedCommandDetector()
-        context.nodes[GROUP].pulse.listeners.append(detector.tick)
+        context.nodes[GROUP].on_pulse(detector.tick)
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}

@@ -83,7 +83,7 @@ class LocalReads:
         batch = Batch(staged)
         if batch.add(Job(request)) is not Verdict.RAN or staged.changes or staged.messages or staged.loaded:
             return None
-        await wait_released(self._call, self._node.applier.applied_index)
+        await wait_released(self._call, self._node.applied_index())
         if on_done is not None:
             on_done(staged.versions, frozenset(), 0)
         return outcomes_of(batch.replies[0], (), is_transaction=request.is_transaction)

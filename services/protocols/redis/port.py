@@ -43,7 +43,7 @@ class RedisPort:
         context, settings = self._context, self._context.settings
         if GROUP not in context.nodes:
             return
-        context.nodes[GROUP].queries.probes[QUESTION] = lambda: NO_PORT
+        context.nodes[GROUP].peers.answer_probes(QUESTION, lambda: NO_PORT)
         attach(context)
         if not settings.redis_port:
             if busy := settings.redis_port_busy:

@@ -43,7 +43,7 @@ class Views:
         """Returns a new view, by default of this node's replica at the current time."""
         store, is_upgraded = self._node.machine.inner.store, self.is_upgraded
         if now_ms is None:
-            now_ms = max(self._node.cluster_time_ms(), self._node.applier.applied_time_ms)
+            now_ms = max(self._node.cluster_time_ms(), self._node.applied_time_ms())
         find = find or partial(store.line_at, time_ms=now_ms)
         staged = StagedChanges(
             self._context,

@@ -68,7 +68,7 @@ async def consume(call: Call[QueueMachine], command: Dequeue | Pop, wait_s: floa
     """Runs `command` until it delivers a message or `wait_s` is over, and returns the last result.
 
     If no message arrives and `command.waits` is set, the result is `{"waiting": True}`. Raises the errors of `take`
-    and `RaftNode.read_index`, and ApiError 429 if this node has too many waiting consumers.
+    and `RaftReplica.read_index`, and ApiError 429 if this node has too many waiting consumers.
     """
     if not wait_s:
         return await take_if_ready(call, command)
@@ -99,7 +99,7 @@ def _may_find(call: Call[QueueMachine], queue: str) -> bool:
 async def take(call: Call[QueueMachine], command: Dequeue | Pop) -> DequeueResult:
     """Proposes `command` until it delivers a message or no message is ready, and returns the result.
 
-    Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
+    Raises RaftError (see `RaftReplica.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
     for _ in range(ATTEMPTS_MAX):
         # With `waits=True`, an empty result is not stored under the idempotency key, so the next attempt runs anew.
@@ -149,7 +149,7 @@ async def ask(
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
     If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
     node, parts = call.node(), call.context.parts
-    if node.payloads.files.used_bytes:
+    if node.stored_payload_bytes():
         await _read_ahead(call, command)
     if isinstance(command, Pop) or call.given_key is not None:
         result = await call.replicate_at(node, command, original)

@@ -83,7 +83,7 @@ async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> Non
     node.subscribe(DATES_TOPIC, lambda _: changed.set())
     while True:
         if not node.leads:
-            await node.pulse.wait_until(lambda: node.leads)
+            await node.wait_until(lambda: node.leads)
         changed.clear()
         first = store_of(node).dates.first() if node.leads else None
         now_ms = context.environment.wall_ms()

@@ -61,9 +61,9 @@ class DiskGuard:
         if is_full or node.machine.version < ReportDisk.SINCE or not node.machine.has_state:
             return CHECK_SECONDS
         base, snapshot_bytes = min(MARGIN_BYTES, space.total_bytes // MARGIN_DIVISOR), self._snapshot_bytes()
-        margin = base - min(node.disk.log_bytes, base * LOG_PERCENT // 100) + snapshot_bytes
+        margin = base - min(node.status().log_bytes, base * LOG_PERCENT // 100) + snapshot_bytes
         context.disk_margin_bytes = margin
-        is_short = space.free_bytes < margin and context.node_id in node.core.configuration.voters
+        is_short = space.free_bytes < margin and context.node_id in node.configuration.voters
         if is_short and not self._is_short:
             logger.warning("the disk is nearly full, so sends are rejected", free=space.free_bytes, margin=margin)
         self._is_short = is_short
@@ -77,13 +77,13 @@ class DiskGuard:
     def _request_snapshot(self) -> None:
         if (now_ms := self._node.now_ms()) >= self._snapshot_due_ms:
             self._snapshot_due_ms = now_ms + SNAPSHOT_AGAIN_MS
-            self._node.snapshotter.is_requested = True
+            self._node.request_snapshot()
 
     def _snapshot_bytes(self) -> int:
         """Returns an upper bound for the bytes that the next snapshot writes, including its new payload files."""
         store, keys = self._node.machine.inner.store, self._node.machine.idempotency
         others = store.dedup_bytes + store.label_bytes + store.schedules.bytes + keys.bytes + keys.archive.bytes
-        unwritten = max(0, store.large_bytes + store.popped.bytes - self._node.payloads.files.used_bytes)
+        unwritten = max(0, store.large_bytes + store.popped.bytes - self._node.stored_payload_bytes())
         return store.bytes - store.large_bytes + others + unwritten
 
     def _is_report_due(self) -> bool:

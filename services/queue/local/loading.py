@@ -70,7 +70,7 @@ class PayloadLoader:
         """Returns payloads by message id. Omits those that no node supplies. Raises Stopping."""
         found = {key: self._uncache(key) for key, _ in listed if key in self._cache}
         if len(found) < len(listed):
-            found |= await self._node.payloads.read([each for each in listed if each[0] not in found])
+            found |= await self._node.read_payloads([each for each in listed if each[0] not in found])
         return found
 
     async def complete(self, messages: Sequence[DeliveryResult | MessageResult]) -> list[int]:
@@ -104,7 +104,7 @@ class PayloadLoader:
             yield from map(queue.groups.id_at, queue.groups.waiting.after(0))
 
     async def _fill(self, listed: list[Listed]) -> list[int]:
-        found = await self._node.payloads.read(listed)
+        found = await self._node.read_payloads(listed)
         for key, payload in found.items():
             if key not in self._cache:
                 self._cache[key] = payload

@@ -176,7 +176,7 @@ async def subscribe(
 ) -> AsyncGenerator[list[Message], None]:
     """Yields batches of messages until the caller disconnects or cancels the subscription.
 
-    Raises RaftError (see `RaftNode.propose`), or ApiError if too many consumers wait or the dequeue is rejected.
+    Raises RaftError (see `RaftReplica.propose`), or ApiError if too many consumers wait or the dequeue is rejected.
     """
     if call.given_key is not None:
         raise bad_request("A subscription does not accept an `idempotency_key`; each message has a receipt.")

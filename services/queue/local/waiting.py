@@ -14,9 +14,8 @@ from contextlib import contextmanager
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.events import READY_TOPIC_PREFIX, ReadyEvent

@@ -38,7 +38,7 @@ async def carry_out_moves(context: NodeContext, node: Replica[QueueMachine]) -> 
 
     while True:
         if not has_moves():
-            await node.pulse.wait_until(has_moves)
+            await node.wait_until(has_moves)
         store = store_of(node)
         running = [each for each in store.moves.running() if not is_blocked(store, each)] if node.leads else []
         steps = tuple(shortened(store, each) for each in pace.steps(running, clock()))

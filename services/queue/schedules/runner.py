@@ -83,7 +83,7 @@ async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> N
     while True:
         while not node.leads:
             period = FiringPeriod()
-            await node.pulse.wait_until(lambda: node.leads)
+            await node.wait_until(lambda: node.leads)
         now_ms = context.environment.wall_ms()
         since_ms = period.since(now_ms, context.environment.clock_ms())
         # While a disk is nearly full, the schedules stay due, and fire late.
@@ -191,7 +191,7 @@ async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) ->
     while True:
         while not node.leads:
             known_ms = None
-            await node.pulse.wait_until(lambda: node.leads)
+            await node.wait_until(lambda: node.leads)
         ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
         if known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
             known_ms = ahead_ms

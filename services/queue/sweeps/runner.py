@@ -39,7 +39,7 @@ async def finish_sweeps(node: Replica[QueueMachine]) -> None:
             while node.leads and (running := [*store_of(node).sweeps.running]):
                 for sweep_id in running:
                     await propose(node, ContinueSweep(sweep_id))
-        await node.pulse.wait_until(lambda: node.leads and store_of(node).sweeps.running)
+        await node.wait_until(lambda: node.leads and store_of(node).sweeps.running)
 
 
 async def run_sweep(call: Call[QueueMachine], step: SweepStep, *, background: bool = False) -> SweepResult:

@@ -111,7 +111,7 @@ class MemoryTransport:
         return leadership.start_transfer(self._network.reached(self._node, to), successor)
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
-        return self._network.reached(self._node, to).queries.answer_here(question)
+        return self._network.reached(self._node, to).peers.answer_here(question)
 
     def is_connected(self, peer: NodeId) -> bool:
         return peer in self._network.receivers

@@ -117,7 +117,7 @@ async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client
 @pytest.mark.parametrize(("role", "answer"), [(Role.LEADER, b"what?"), (Role.FOLLOWER, b"")])
 async def test_only_the_leader_answers_a_service_query(node, client, role, answer):
     node.core.state.role = role
-    node.queries = Queries(node, None, None)
+    node.peers = Queries(node, None, None, None)
     node.service = ServiceHooks(count_waiting=lambda: 0, answer=lambda question: question + b"?")
     response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
     stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))

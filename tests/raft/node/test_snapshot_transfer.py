@@ -92,7 +92,7 @@ async def test_node_that_is_far_behind_is_not_ready_and_catches_up_with_one_snap
     await asked.wait()
     status = returned.status()
 
-    assert leader.core.log.commit_index == status.core.heard_commit_index > 50
+    assert leader.core.log.commit_index == status.heard_commit_index > 50
     assert re.fullmatch(r"the leader's snapshot is being received: \d\d?%", status.not_ready_reason)
 
     taken = leader.snapshotter.taken

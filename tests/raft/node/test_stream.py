@@ -279,7 +279,7 @@ async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read(wire):
 
 async def test_peer_that_has_moved_is_reached_at_its_new_address(node):
     """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
-    node.queries = Queries(node, None, None)
+    node.peers = Queries(node, None, None, None)
     with socket.socket() as left:
         left.bind(("127.0.0.1", 0))
         patch_dns(left.getsockname()[1])

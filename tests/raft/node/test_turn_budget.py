@@ -80,10 +80,6 @@ class Alone(Driver):
     def may_serve_locally(self) -> bool:
         return False
 
-    def status(self) -> "Alone":
-        return self
-
-    @property
     def applied_index(self) -> int:
         return self.applier.applied_index
 
@@ -162,13 +158,13 @@ def test_large_tag_is_swept_over_several_turns_during_a_batch_of_writes(cache):
 
 def test_batch_that_spans_several_turns_is_applied_in_order(cache):
     """The core's applied index must be correct after each turn, because reads wait for it."""
-    applied_before = cache.applied_index
+    applied_before = cache.applied_index()
     cache.propose(*(Put("k", b"%d" % number, "a") for number in range(2_000)))
 
     applied = []
     for _ in cache.turns():
-        applied.append(cache.applied_index - applied_before)
-        assert cache.core.applied_index == cache.applied_index
+        applied.append(cache.applied_index() - applied_before)
+        assert cache.core.applied_index == cache.applied_index()
 
     assert len(set(applied)) > 2
     assert applied == sorted(applied)

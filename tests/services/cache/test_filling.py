@@ -156,7 +156,7 @@ async def test_waiting_retry_gets_the_lease_of_its_delayed_first_attempt(cluster
     retry = asyncio.create_task(cluster.post("/cache/get", {"key": "k", "wait": 30}, **key))
     await in_line(cluster, 2)
     first = encode_command(Fill("k", "node2", 60_000, "node2:boot", "mine"))
-    cluster.replica().before_append = lambda: cluster.log.append(first)
+    cluster.replica().before_append = lambda: cluster.log.commit(first)
 
     await cluster.post("/cache/delete", {"key": "k", "lease": token}, "node3")
     lease = (await retry)["lease"]

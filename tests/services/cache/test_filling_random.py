@@ -49,7 +49,7 @@ class SlowReplica(Replica):
         if self.chance.random() < 0.03:
             self.faults += 1
             raise NoLeader("none")
-        answer = self.log.append(command)[self.id]
+        answer = self.log.commit(command)[self.id]
         await turns(self.chance.choice((0, 0, 5)))
         if self.chance.random() < 0.03:
             self.faults += 1
@@ -65,10 +65,10 @@ class WatchedLog(SharedLog):
         #: Number of callers that have received a lease and are about to use it, by token.
         self.having: Counter[int] = Counter()
 
-    def append(self, command: bytes) -> dict[str, Any]:
+    def commit(self, command: bytes) -> dict[str, Any]:
         machine = self.nodes[0].machine.inner
         before = [machine.store.lease_token(key) for key in KEYS]
-        answers = super().append(command)
+        answers = super().commit(command)
         if unpack(command)[0] == ReturnLeases.OP:
             for key, token in zip(KEYS, before, strict=True):
                 is_kept = machine.store.lease_token(key) == token

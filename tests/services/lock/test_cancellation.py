@@ -10,8 +10,8 @@ import pytest
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.hooks import LEADERLESS_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.base.replicated import cancellations
 from mufakat_server.services.base.replicated.cancellations import Cancellations
 from mufakat_server.services.base.replicated.versions import RaiseVersion

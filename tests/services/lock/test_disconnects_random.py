@@ -7,13 +7,11 @@ remain, and all replicas must be equal.
 
 import asyncio
 import random
-from types import SimpleNamespace
 from typing import Any
 
 from mufakat_server.common.system.runtime import Background
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.node import CLOSED_TOPIC, PAUSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import encode_command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
@@ -22,6 +20,7 @@ from mufakat_server.services.lock.local.waiting import FROZEN_MS, LockWaits, kee
 from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from tests.services.calls import FakeCall
+from tests.services.cluster import NoTimeouts
 from tests.tiers import seeds
 
 CLIENTS = 8
@@ -65,7 +64,8 @@ class Node:
         self.requests: set[asyncio.Task] = set()
         self.placed: dict[int, asyncio.Future] = {}
         self.last_at = 0.0
-        self.deadlines = SimpleNamespace(extension=lambda deadline_ms, wait_ms=0: None)
+        self.deadlines = NoTimeouts()
+        self.on_stop = self.shutdown_hooks.append
         self.waits = LockWaits(self, f"{self.id}:{self.boot}:", self.background)
 
     def subscribe(self, topic: str, callback: Any) -> None:

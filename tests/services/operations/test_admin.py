@@ -3,7 +3,6 @@
 import asyncio
 import os
 from pathlib import Path
-from types import SimpleNamespace
 
 import prometheus_client.utils
 import pytest
@@ -14,8 +13,7 @@ from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.cluster_id import ClusterId
-from mufakat_server.raft.core.ready import CoreStatus
-from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.core.types import Configuration, Role
 from mufakat_server.raft.reporting.status import NodeStatus
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.damaged import DamagedGroup
@@ -26,6 +24,7 @@ from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.protocols.http.routes import CONTEXT
 from mufakat_server.services.server.web_app import application
 from tests.helpers import serving
+from tests.services.cluster import Replica, SharedLog
 
 CLUSTER = "node1=127.0.0.1:8001,node2=127.0.0.1:8002,node3=127.0.0.1:8003"
 
@@ -34,20 +33,18 @@ def make_node(
     group: str, *, role: Role = Role.FOLLOWER, leader: str = "node2", not_ready: str = "", term: int = 7, **more
 ):
     """Returns a fake Raft node with a fixed status."""
-    core = CoreStatus(
+    found = NodeStatus(
         id="node1", role=role, term=term, vote="", leader=leader, first_index=1, last_index=121, durable_index=121,
         commit_index=120, voters=("node1", "node2", "node3"), learners=(), elections=4, leader_changes=3,
-        rejected_messages=0,
-    )  # fmt: skip
-    found = NodeStatus(
-        group=group, core=core, applied_index=119, cluster_time_ms=5_000, not_ready_reason=not_ready,
+        rejected_messages=0, group=group, applied_index=119, cluster_time_ms=5_000, not_ready_reason=not_ready,
         connected=("node2",), proposals=0, reads=0, stalls=0, uptime_ms=2_500, log_bytes=4_096, snapshot_index=100,
         **more,
     )  # fmt: skip
     machine = ReplicatedMachine(SERVICES["lock"].machine)
     machine.version = 3
-    payloads = SimpleNamespace(damaged=0)
-    return SimpleNamespace(group=group, status=lambda: found, machine=machine, payloads=payloads, admitted=True)
+    replica = Replica("node1", SharedLog(group))
+    replica.status, replica.machine, replica.configuration = lambda: found, machine, Configuration(found.voters)
+    return replica
 
 
 def make_app(*nodes, **overrides) -> web.Application:

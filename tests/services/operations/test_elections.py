@@ -68,7 +68,7 @@ async def test_monotonic_times_are_reported_as_wall_clock_times():
         settings=SimpleNamespace(groups=("lock", "queue")),
         environment=SimpleNamespace(clock_ms=lambda: 100_000, wall_us=lambda: 1_700_000_000_500_000),
         # The `queue` group is missing, as if its data were damaged.
-        nodes={"lock": SimpleNamespace(elections=SimpleNamespace(records=lambda: [record]))},
+        admins={"lock": SimpleNamespace(elections=lambda: [record])},
     )
 
     answer = await elections.elections(SimpleNamespace(context=here), GroupQuery())  # type: ignore[arg-type]

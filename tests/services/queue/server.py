@@ -56,7 +56,7 @@ class LoneNode(Replica):
     def apply(self, command: bytes) -> Any:
         """Applies a command immediately, as if another node had proposed it."""
         self.applied.append(command)
-        return self.log.append(command)[self.id]
+        return self.log.commit(command)[self.id]
 
 
 class Queues:

@@ -12,8 +12,8 @@ _bug = partial(Bug, group=TRANSACTIONS)
 BUGS = (
     _bug(
         "request_is_sent_again_before_the_new_term_is_applied",
-        _FORWARDER + "_follow_term",
-        " or log.term_at(self._seen_index) != term",
+        _FORWARDER + "_on_turn",
+        " and node.has_applied_term()",
         "",
         symptom="a command of the old leader commits, and the new leader runs it again",
     ),
@@ -34,7 +34,7 @@ BUGS = (
     _bug(
         "reply_leaves_before_its_release",
         _FORWARDER + "_answer_released",
-        "core.leases.released_index",
+        "self._node.released_index()",
         "self._seen_index",
         symptom="a late node serves the old value after the writer has its reply",
     ),

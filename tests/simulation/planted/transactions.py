@@ -14,7 +14,7 @@ BUGS = (
         "    if list(rows.values()) == [None]:\n"
         "        await call.linearizable()\n"
         "        node, line = call.node(), coherence.store.line(*rows)\n"
-        "        if line and line.version > node.released.index and await pending_of(node, rows) == [[]]:\n"
+        "        if line and line.version > node.released_index() and await pending_of(node, rows) == [[]]:\n"
         "            return {line.key: line}\n" + _FILL,
         group=TRANSACTIONS,
         symptom="a client reads one key of a transaction, and then the old value of another key",
@@ -22,8 +22,8 @@ BUGS = (
     Bug(
         "message_is_sent_before_its_release",
         "services.protocols.redis.pubsub.channels:Channels._deliver_due",
-        "self._node.released.index",
-        "self._node.applier.applied_index",
+        "self._node.released_index()",
+        "self._node.applied_index()",
         group=TRANSACTIONS,
         symptom="a subscriber receives the message of a script, and then reads a value that the script replaced",
     ),

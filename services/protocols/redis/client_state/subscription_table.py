@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
 from mufakat_server.common.system.runtime import settle
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.hooks import RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose

@@ -13,8 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import LEADERLESS_TOPIC, RESTORED_TOPIC
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in

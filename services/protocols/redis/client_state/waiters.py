@@ -13,10 +13,8 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from mufakat_server.common.system.runtime import settle
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions

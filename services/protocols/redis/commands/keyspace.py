@@ -283,7 +283,7 @@ async def flush(session: Session, arguments: Arguments) -> Any:
                 break
             after = page[-1]
     # A node may still serve a key that another client has just removed.
-    await wait_released(session.call, session.call.node().applier.applied_index)
+    await wait_released(session.call, session.call.node().applied_index())
     return OK
 
 

@@ -33,7 +33,7 @@ async def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: 
         if watch is not None:
             if watch.is_dirty:
                 return [NO_ARRAY]
-            request.watched, request.watched_index = watch.versions, session.call.node().applier.applied_index
+            request.watched, request.watched_index = watch.versions, session.call.node().applied_index()
         outcomes = await session.run_request(request, is_read=True, tries_locally=is_read_only)
     return outcomes
 

@@ -25,10 +25,9 @@ from msgspec import Struct
 from mufakat_server.common.settings.parsers import Address
 from mufakat_server.common.wire import WireError, pack, pack_known, unpacker
 from mufakat_server.raft.core.quorum import quorum_size
-from mufakat_server.raft.node import PEER_LOST_TOPIC
+from mufakat_server.raft.hooks import LEADERLESS_SECONDS, PEER_LOST_TOPIC
 from mufakat_server.raft.pulse import PULSE_MS
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.node.leaderless import LEADERLESS_SECONDS
 from mufakat_server.services.cache import GROUP
 
 #: A peer is probed if it has been silent for this long. A probe that fails sooner than this was refused.
@@ -81,6 +80,7 @@ class Availability:
         self._node = context.nodes[GROUP]
         self._background = context.background
         self._on_change = on_change
+        self._election_timeout_ms = context.settings.election_timeout_max_ms
         self._site = context.settings.redis_site
         #: The Redis address of each node. It comes from `redis_site`, or else from the node itself.
         self.addresses = dict(self._site)
@@ -96,9 +96,10 @@ class Availability:
 
     async def start(self) -> None:
         node = self._node
-        node.queries.probes[QUESTION], node.queries.beacons[QUESTION] = self._answer_probe, self._on_beacon
+        node.peers.answer_probes(QUESTION, self._answer_probe)
+        node.peers.receive_beacons(QUESTION, self._on_beacon)
         node.subscribe(PEER_LOST_TOPIC, self._on_lost)
-        node.pulse.listeners.append(self._on_pulse)
+        node.on_pulse(self._on_pulse)
         if self._site:
             self.is_complete.clear()
             self._update_members()
@@ -144,11 +145,11 @@ class Availability:
         return {name: peer.beacon.reached for name, peer in heard if peer.lost_ms is None}
 
     def _is_majority(self, nodes: list[str]) -> bool:
-        voters = self._node.core.configuration.voters
+        voters = self._node.configuration.voters
         return len({*nodes} & {*voters}) >= quorum_size(len(voters))
 
     def _has_old_peers(self) -> bool:
-        return any(self._node.queries.is_old(name) for name in self._healthy_peers())
+        return any(self._node.peers.is_old(name) for name in self._healthy_peers())
 
     def _check_self(self) -> None:
         node, status, before = self._node, self._node.status(), self._since_ms
@@ -160,8 +161,8 @@ class Availability:
                 self._go_last()
         else:
             # Stay available during an election. Other nodes have no leader either, so a failover would not help.
-            unready_ms = node.core.timeouts.awake_ms(self._ready_ms, node.core.now_ms)
-            if unready_ms >= max(LEADERLESS_SECONDS * 1000, 2 * node.core.timeouts.max_ms):
+            timeout_ms = node.deadlines.stretched_ms(self._election_timeout_ms)
+            if node.deadlines.awake_ms(self._ready_ms) >= max(LEADERLESS_SECONDS * 1000, 2 * timeout_ms):
                 self._since_ms = None
         if self._since_ms != before:
             self._pulse_now()
@@ -172,33 +173,34 @@ class Availability:
         self._since_ms = 1 + max(int(each) for each in times if each is not None and each != UNKNOWN)
 
     def _pulse_now(self) -> None:
-        self._node.pulse.due_ms = 0
+        self._node.hurry_pulse(0)
         self._node.wake()
 
     def _update_members(self) -> None:
-        members, own = self._node.core.configuration.members, self._node.id
+        members, own = self._node.configuration.members, self._node.id
         self._peers = {name: self._peers.get(name) or _Peer() for name in members if name != own}
 
     def _on_pulse(self) -> None:
-        node, timeouts, now_ms = self._node, self._node.core.timeouts, self._node.now_ms()
+        node, now_ms = self._node, self._node.now_ms()
+        timeout_ms = node.deadlines.stretched_ms(self._election_timeout_ms)
         self._update_members()
         reached, is_in_doubt = [], False
         for name, peer in self._peers.items():
             if peer.since_ms is None:
                 continue
-            silent_ms = timeouts.awake_ms(peer.heard_ms, now_ms)
-            left_ms = max(SILENCE_MS_MIN, timeouts.max_ms + PULSE_MS, peer.beacon.timeout_ms + PULSE_MS) - silent_ms
+            silent_ms = node.deadlines.awake_ms(peer.heard_ms, now_ms)
+            left_ms = max(SILENCE_MS_MIN, timeout_ms + PULSE_MS, peer.beacon.timeout_ms + PULSE_MS) - silent_ms
             if peer.lost_ms is None and left_ms > 0:
                 reached.append(name)
-                node.pulse.due_ms = min(node.pulse.due_ms, now_ms + left_ms)
+                node.hurry_pulse(now_ms + left_ms)
             elif peer.lost_ms is None:
                 peer.lost_ms = now_ms
             is_in_doubt |= silent_ms >= OVERDUE_MS or peer.lost_ms is not None
         self._on_change()
-        own = self._since_ms, self._site.get(node.id), timeouts.max_ms, reached
+        own = self._since_ms, self._site.get(node.id), timeout_ms, reached
         for name, peer in self._peers.items():
-            is_sent = node.queries.send_beacon(name, QUESTION, pack_known((*own, peer.dropped_ms)))
-            if is_old := not is_sent and node.queries.is_old(name):
+            is_sent = node.peers.send_beacon(name, QUESTION, pack_known((*own, peer.dropped_ms)))
+            if is_old := not is_sent and node.peers.is_old(name):
                 peer.beacon, peer.dropped_ms = _Report(), None
             if is_in_doubt or is_old:
                 self._start_probe(name, peer)
@@ -237,7 +239,7 @@ class Availability:
 
     async def _probe(self, name: str, peer: _Peer) -> None:
         began_ms, beacon = self._node.now_ms(), peer.beacon
-        reply = await self._node.queries.probe(name, QUESTION)
+        reply = await self._node.peers.probe(name, QUESTION)
         peer.is_probed, now_ms = False, self._node.now_ms()
         if reply is not None:
             # A beacon that has arrived in the meantime may be newer than the reply.

@@ -25,12 +25,10 @@ from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
-from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import Message
 from mufakat_server.services.cache.replicated.line import Transition
@@ -298,7 +296,7 @@ class Channels:
             return
         size = MESSAGE_OVERHEAD_BYTES * len(messages) + sum(map(len, chain(channels, map(_PAYLOAD_OF, messages))))
         deliveries = chain.from_iterable(map(self._deliveries.find, messages))
-        self._queue.append(_Published(self._node.applier.applied_index, size, deliveries))
+        self._queue.append(_Published(self._node.applied_index(), size, deliveries))
         self._queued_bytes += size
         if self._queued_bytes > QUEUED_BYTES_MAX + 2 * limits_of(self._context).command_bytes:
             self._on_missed("messages arrive faster than the node can deliver them")
@@ -307,7 +305,7 @@ class Channels:
         self._wake()
 
     def _on_missed(self, why: str) -> None:
-        self._missed_index = self._node.applier.applied_index
+        self._missed_index = self._node.applied_index()
         self._disconnect_all(why)
 
     def _wake(self) -> None:
@@ -340,7 +338,7 @@ class Channels:
         """Delivers the next released messages that no change precedes. Returns whether there were any."""
         if not self._queue:
             return False
-        first_index, last_index = self._queue[0].log_index, self._node.released.index
+        first_index, last_index = self._queue[0].log_index, self._node.released_index()
         if first_index > last_index and not self._awaits_release:
             self._awaits_release = True
             self._context.background.start("wait for a message's release", self._wait_released(first_index))
@@ -354,7 +352,7 @@ class Channels:
         return first_index <= last_index
 
     async def _wait_released(self, index: int) -> None:
-        await self._node.released.wait(index)
+        await self._node.wait_released(index)
         self._awaits_release = False
         self._wake()
 

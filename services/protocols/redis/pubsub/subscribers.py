@@ -8,7 +8,7 @@ ignored.
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.hooks import RESTORED_TOPIC
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replica import replica_of

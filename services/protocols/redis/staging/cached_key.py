@@ -51,7 +51,7 @@ class CachedKey(StagedChanges):
         if key != self._key:
             raise RowNotRead
         node = self.context.nodes[GROUP]
-        return self._ttl_of(self._line, max(node.cluster_time_ms(), node.applier.applied_time_ms))
+        return self._ttl_of(self._line, max(node.cluster_time_ms(), node.applied_time_ms()))
 
     def name(self, key: bytes) -> str:
         """Every other access to a key starts with this method."""

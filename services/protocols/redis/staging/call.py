@@ -126,7 +126,7 @@ class RedisCall(Call["CacheMachine"]):
         unsubscribe = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000 * node.core.timeouts.factor):
+                async with asyncio.timeout(node.deadlines.stretched_ms(self.context.settings.leader_wait_ms) / 1000):
                     while version > node.machine.version:
                         is_raised.clear()
                         await is_raised.wait()

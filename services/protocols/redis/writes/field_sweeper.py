@@ -24,7 +24,7 @@ class FieldSweeper:
         self._context = context
         self._node = replica_of(context)
         self._is_sweeping = False
-        self._node.pulse.listeners.append(self._on_pulse)
+        self._node.on_pulse(self._on_pulse)
 
     def _on_pulse(self) -> None:
         if self._node.machine.inner.store.field_deadlines.keys and not self._is_sweeping and self._next_request():

@@ -20,10 +20,8 @@ from msgspec import Struct
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.wire import pack_known
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.errors import OutcomeUnknown, RaftError, StorageFailed
-from mufakat_server.raft.node import ENDED_TOPIC
-from mufakat_server.raft.peer_messages import Beacon
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError
+from mufakat_server.raft.hooks import ENDED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
@@ -67,11 +65,11 @@ class Forwarder:
         self._link: Uplink | None = None
         #: This node has all its replies up to this log index.
         self._seen_index = 0
-        node.queries.beacons[RECEIPT] = self._on_receipt
+        node.peers.receive_beacons(RECEIPT, self._on_receipt)
         node.subscribe(REPLIED_TOPIC, self._on_replied)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(ENDED_TOPIC, self._on_ended)
-        node.shutdown_hooks.append(self._drain)
+        node.on_stop(self._drain)
 
     def submit(self, request: CommandRequest, on_done: OnDone | None = None) -> Pending:
         """Runs the commands in order. The future `answered` of the result gets their outcomes.
@@ -109,41 +107,36 @@ class Forwarder:
 
     def _queue(self, pending: Pending) -> None:
         node = self._node
-        if node.closed is not None:
-            pending.fail(node.closed)
-        elif node.is_disk_full:
-            pending.fail(StorageFailed("this node's disk is full; use another node, or free some space"))
+        if (error := node.why_no_writes()) is not None:
+            pending.fail(error)
         elif node.machine.version < ONE_WRITER_SINCE:
             self._optimistic.add(pending)
         else:
             if not self._queued:
-                node.turn_hooks[self._on_turn] = None
+                node.add_turn_hook(self._on_turn)
                 node.wake()
             self._queued.append(pending)
 
     def _on_turn(self, now_ms: int) -> None:
-        node, state = self._node, self._node.core.state
-        self._seen_index = node.applier.applied_index
+        node, term = self._node, self._node.term
+        self._seen_index = node.applied_index()
         if self._applied:
             self._answer_released()
-        if self._term != state.term:
+        if self._term != term and node.has_applied_term():
             self._follow_term(now_ms)
-        if self._term == state.term and (self._queued or self._withdrawn):
-            self._send(state.leader, now_ms)
+        if self._term == term and (self._queued or self._withdrawn):
+            self._send(node.leader, now_ms)
         if self._link is not None:
             self._link.flush(now_ms)
         if self._queued or self._sent or self._applied:
             self._expire(now_ms)
         else:
-            del node.turn_hooks[self._on_turn]
+            node.remove_turn_hook(self._on_turn)
 
     # Sending
 
     def _follow_term(self, now_ms: int) -> None:
         """Queues the sent requests again, once this node has applied an entry of the current term."""
-        log, term = self._node.core.log, self._node.core.state.term
-        if self._seen_index < log.snapshot.index or log.term_at(self._seen_index) != term:
-            return
         # The new leader completes a large commit that is decided. Its reply is still to come.
         large = self._node.machine.inner.store.large
         decided = set()
@@ -159,11 +152,11 @@ class Forwarder:
                 pending.since_ms = now_ms
                 self._queued.appendleft(pending)
         self._stalls.ask()
-        self._term, self._link, self._withdrawn = term, None, []
+        self._term, self._link, self._withdrawn = self._node.term, None, []
 
     def _send(self, leader: str, now_ms: int) -> None:
         node = self._node
-        if leader == NO_NODE or (leader != node.id and not node.queries.is_connected(leader)):
+        if leader == NO_NODE or (leader != node.id and not node.peers.is_connected(leader)):
             return
         message = ForwardedRequests(self._context.boot, self._seen_index, [], self._withdrawn)
         for pending in self._queued:
@@ -182,7 +175,7 @@ class Forwarder:
         _add_to(self._link, message)
 
     def _send_frame(self, leader: str, frame: bytes) -> bool:
-        return self._node.send(Beacon(self._node.id, leader, FRAME, frame))
+        return self._node.peers.send_in_turn(leader, FRAME, frame)
 
     def _on_receipt(self, peer: str, body: bytes) -> None:
         if self._link is not None and self._link.on_receipt(unpack_receipt(body), self._node.now_ms()):
@@ -210,7 +203,7 @@ class Forwarder:
             self._give_up("a snapshot replaced the request's log entry")
 
     def _answer_released(self) -> None:
-        context, released_index = self._context, self._node.core.leases.released_index
+        context, released_index = self._context, self._node.released_index()
         while self._applied and self._applied[0].replied.index <= released_index:
             applied, served = self._applied.popleft(), context.metrics.served
             context.parts[Coherence].grant_all(applied.keys, applied.replied.index)
@@ -230,8 +223,7 @@ class Forwarder:
             return
         timeout_ms *= PATIENCE if node.has_majority() else 1
         if link is not None and link.unconfirmed:
-            silent_ms = node.core.timeouts.awake_ms(link.progress_ms, now_ms)
-            is_stuck = silent_ms >= timeout_ms * (node.core.timeouts.factor if node.has_majority() else 1)
+            is_stuck = node.deadlines.has_timed_out(link.progress_ms, timeout_ms, now_ms)
         else:
             is_stuck = node.deadlines.is_stuck(oldest.since_ms, timeout_ms, now_ms)
         if is_stuck:
@@ -239,9 +231,8 @@ class Forwarder:
 
     def _is_stuck(self, since_ms: int, timeout_ms: int, now_ms: int) -> bool:
         """Entries may arrive although this node cannot send to the leader, so the wait has an upper limit."""
-        deadlines = self._node.deadlines
-        is_overdue = now_ms - since_ms >= max(timeout_ms, deadlines.limit_ms)
-        return is_overdue or deadlines.is_stuck(since_ms, timeout_ms, now_ms)
+        is_overdue = now_ms - since_ms >= max(timeout_ms, self._node.config.request_timeout_limit_ms)
+        return is_overdue or self._node.deadlines.is_stuck(since_ms, timeout_ms, now_ms)
 
     def _unanswered(self) -> list[Pending]:
         return [*(pending for applied in self._applied for pending, _ in applied.answers), *self._sent.values()]

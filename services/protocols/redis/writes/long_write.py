@@ -48,7 +48,7 @@ class LongWrite:
     def __init__(self, context: NodeContext, reservations: Reservations, origin: Origin, job: Job) -> None:
         self._context = context
         self._node = replica_of(context)
-        self._term = self._node.core.state.term
+        self._term = self._node.term
         self._reservations = reservations
         self.origin, self.job = origin, job
         self.phase = Phase.RUNNING
@@ -86,10 +86,10 @@ class LongWrite:
         """Times a slice until the event loop continues. After a stall, first ends a write that is already lost,
         because its next slice could stall the node again."""
         node, environment = self._node, self._context.environment
-        if self._is_in_doubt and self.phase is Phase.RUNNING and self.last_index <= node.applier.applied_index:
+        if self._is_in_doubt and self.phase is Phase.RUNNING and self.last_index <= node.applied_index():
             self._is_in_doubt = False
             await catch_up(node)
-            if not node.leads or node.core.state.term != self._term or node.machine.inner.store.large is None:
+            if not node.leads or node.term != self._term or node.machine.inner.store.large is None:
                 self.failure = DISCARDED
                 self._run.abandon()
                 node.wake()
@@ -106,7 +106,7 @@ class LongWrite:
 
     def _write(self, interpreter: Interpreter) -> None:
         self._append(encode_command(BeginLarge(self.origin.node)))
-        time_ms, wall_ms = self._node.core.log.last_time_ms, self._context.environment.wall_ms()
+        time_ms, wall_ms = self._node.leader_log.last_time_ms(), self._context.environment.wall_ms()
         self._wait_applied(self.last_index)
         staged = self._context.parts[Views].open(now_ms=time_ms)
         staged.long_run, staged.interpreter, staged.wall_ms = self._run, interpreter, wall_ms
@@ -130,7 +130,7 @@ class LongWrite:
         reservations = self._reservations
         reservations.names[name] = None
         if reservations.changed_at and name in reservations.changed_at:
-            self._wait_applied(min(reservations.changed_at[name], self._node.core.log.last_index))
+            self._wait_applied(min(reservations.changed_at[name], self._node.leader_log.last_index()))
         for tag in reservations.tag_names(name):
             self._reserve(tag)
 
@@ -140,7 +140,7 @@ class LongWrite:
         listings = self._reservations.listings
         if listing not in listings and len(listings) <= LISTINGS_MAX:
             listings.add(listing)
-            self._wait_applied(self._node.core.log.last_index)
+            self._wait_applied(self._node.leader_log.last_index())
 
     def _append_part(self, part: StagePart) -> None:
         data = encode_command(part)
@@ -153,8 +153,7 @@ class LongWrite:
     def _append(self, data: bytes) -> None:
         """Appends an entry once the previous one is applied, so other commands wait behind one part at most."""
         self._wait_applied(self.last_index)
-        core = self._node.core
-        while core.state.term == self._term:
+        while self._node.term == self._term:
             try:
                 self.last_index = append_encoded(self._node, data, BeginLarge.SINCE, self.origin.node)
             except ProposalRefused:
@@ -165,7 +164,7 @@ class LongWrite:
         raise Abandoned
 
     def _wait_applied(self, index: int) -> None:
-        while self._node.applier.applied_index < index or self.failure is not None:
+        while self._node.applied_index() < index or self.failure is not None:
             self._wait_turn()
 
     def _wait_turn(self) -> None:

@@ -102,7 +102,7 @@ class OptimisticWriter:
             self._fail(jobs, error)
 
     async def _run(self, jobs: list[Job], is_blocked: Callable[[StagedChanges], bool] | None) -> Batch:
-        self._ran_index = self._node.applier.applied_index
+        self._ran_index = self._node.applied_index()
         batch = Batch(self._views.open(), 1 if self._singles else COMMANDS_MAX)
         for job in filter(self._waiting.__contains__, jobs):
             if not batch.takes(job):

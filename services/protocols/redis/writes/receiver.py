@@ -3,12 +3,10 @@
 Every member of the cache group has a receiver, even if its own Redis port is off.
 """
 
-
 from dataclasses import dataclass
 
 from mufakat_server.common.wire import pack_known
-from mufakat_server.raft.driver import OPENING_TOPIC
-from mufakat_server.raft.peer_messages import Beacon
+from mufakat_server.raft.hooks import OPENING_TOPIC
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC, FailedEvent
@@ -41,10 +39,10 @@ class Receiver:
         self._links: dict[str, _Link | None] = {}
         #: The links that are owed a receipt, with their nodes.
         self._owed: dict[_Link, str] = {}
-        node.queries.beacons[FRAME] = self._on_frame
+        node.peers.receive_beacons(FRAME, self._on_frame)
         node.subscribe(OPENING_TOPIC, self._on_opening)
         node.subscribe(FAILED_TOPIC, self._on_failed)
-        node.pulse.listeners.append(self._close_stalled)
+        node.on_pulse(self._close_stalled)
         if node.machine.has_state:
             self._on_opening(None)
 
@@ -52,44 +50,44 @@ class Receiver:
         """Takes requests for the current term. Call this only at the leader."""
         self._leads()
         self._arrived.append((node, message))
-        self._node.turn_hooks[self.on_turn] = None
+        self._node.add_turn_hook(self.on_turn)
 
     def _leads(self) -> bool:
         """Returns whether this node leads. Drops the state of an earlier term."""
-        term = self._node.core.state.term if self._node.leads else 0
+        term = self._node.term if self._node.leads else 0
         if term != self._term:
             if self._writer is not None:
-                self._writer.close(self._node.core.now_ms)
+                self._writer.close()
             self._term, self._writer, self._arrived, self._links, self._owed = term, None, [], {}, {}
         return bool(term)
 
     def _on_opening(self, _: object) -> None:
         # The keys of an earlier leader's large commit must be reserved before the first command.
         if self._node.machine.inner.store.large is not None:
-            self._node.turn_hooks[self.on_turn] = None
-            self.on_turn(self._node.core.now_ms)
+            self._node.add_turn_hook(self.on_turn)
+            self.on_turn(self._node.now_ms())
 
     def on_turn(self, now_ms: int) -> None:
         node = self._node
         if not self._leads():
-            node.turn_hooks.pop(self.on_turn, None)
+            node.remove_turn_hook(self.on_turn)
             return
         while self._owed:
             link, peer = self._owed.popitem()
-            node.send(Beacon(node.id, peer, RECEIPT, pack_known(link.downlink.receipt)))
+            node.peers.send_in_turn(peer, RECEIPT, pack_known(link.downlink.receipt))
             link.downlink.receipt.has_gap = False
         if self._writer is None:
-            if node.applier.applied_index < node.core.term_start_index:
+            if not node.has_applied_term():
                 return
             self._writer = Writer(self._context)
         arrived, self._arrived = self._arrived, []
         for peer, message in arrived:
             self._writer.accept(peer, message)
-        if not self._writer.on_turn(now_ms):
-            node.turn_hooks.pop(self.on_turn, None)
+        if not self._writer.on_turn():
+            node.remove_turn_hook(self.on_turn)
 
     def _on_failed(self, failure: FailedEvent) -> None:
-        if self._writer is not None and self._node.leads and self._term == self._node.core.state.term:
+        if self._writer is not None and self._node.leads and self._term == self._node.term:
             self._writer.on_failed(*failure)
 
     def _on_frame(self, peer: str, body: bytes) -> None:
@@ -101,8 +99,8 @@ class Receiver:
         link = self._links[frame.link]
         if link is None:
             return
-        link.heard_ms, self._owed[link] = self._node.core.now_ms, peer
-        self._node.turn_hooks[self.on_turn] = None
+        link.heard_ms, self._owed[link] = self._node.now_ms(), peer
+        self._node.add_turn_hook(self.on_turn)
         self._node.wake()
         if (data := link.downlink.receive(frame)) is None:
             return
@@ -118,7 +116,7 @@ class Receiver:
 
     def _close_stalled(self) -> None:
         if self._term and self._leads():
-            since_ms = self._node.core.now_ms - INCOMPLETE_MS_MAX
+            since_ms = self._node.now_ms() - INCOMPLETE_MS_MAX
             for name, link in self._links.items():
                 if link is not None and (link.downlink.parts or link.incomplete) and link.heard_ms < since_ms:
                     self._links[name] = None

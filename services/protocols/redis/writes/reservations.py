@@ -26,7 +26,7 @@ LISTINGS_MAX = 64
 
 class Reservations:
     def __init__(self, node: Replica["CacheMachine"]) -> None:
-        self._node = node
+        self._log = node.leader_log
         self._store = node.machine.inner.store
         #: The keys and tags of the batches that run again.
         self.contested: set[str] = set()
@@ -51,9 +51,9 @@ class Reservations:
         return self._conflicts(staged.versions, staged.changed_names(), staged.now_ms)
 
     def holds(self, data: bytes) -> bool:
-        """Returns whether a command of another protocol must wait. This is the leader's `Proposals.gate`."""
-        command, core = decode(data), self._node.core
-        read, written, time_ms = read_names(command), written_names(command), core.cluster_time_ms(core.now_ms)
+        """Returns whether a command of another protocol must wait. See `LeaderLog.set_gate`."""
+        command, time_ms = decode(data), self._log.next_time_ms()
+        read, written = read_names(command), written_names(command)
         must_wait = (
             not self.held.isdisjoint((*read, *written))
             or not self.contested.isdisjoint(changed_names(self._store, (), written, time_ms, with_tags=True))
@@ -73,7 +73,7 @@ class Reservations:
         if any(name in self.names or (large and large.has(name)) or self._is_listed(name) for name in changed):
             return True
         if self.changed_at is not None:
-            self.changed_at.update(dict.fromkeys(changed, self._node.core.log.last_index + 1))
+            self.changed_at.update(dict.fromkeys(changed, self._log.last_index() + 1))
         return False
 
     def _is_listed(self, name: str) -> bool:

@@ -13,7 +13,6 @@ import asyncio
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import pack_known, unpacker
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.peer_messages import Beacon
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
 
@@ -47,7 +46,7 @@ class StallRecords:
         self._node = context.nodes[GROUP]
         #: `(origin's process, request number)` -> the request's own `CommandRequest.stalls`, oldest first.
         self._kept: dict[tuple[str, int], dict[str, int]] = {}
-        self._node.queries.beacons[QUESTION] = self._on_question
+        self._node.peers.receive_beacons(QUESTION, self._on_question)
 
     def has_worked(self, since_cpu_s: float) -> bool:
         """Returns False if this process has used too little processor time to have stalled itself."""
@@ -79,7 +78,7 @@ class StallRecords:
         # This node may have kept its term, and is then about to run the request again by itself.
         for number in known.keys() & stalls.keys():
             stalls[number] |= known[number]
-        self._node.send(Beacon(self._node.id, peer, REPORT, pack_known((boot, term, stalls))))
+        self._node.peers.send_in_turn(peer, REPORT, pack_known((boot, term, stalls)))
         self._node.wake()
 
 
@@ -92,8 +91,8 @@ class StallReports:
         self.leader = NO_NODE
         #: Request -> each former leader that has not reported on it, with the term in which it got the request.
         self._unreported: dict[Pending, dict[str, int]] = {}
-        self._node.queries.beacons[REPORT] = self._on_report
-        self._node.pulse.listeners.append(self.ask)
+        self._node.peers.receive_beacons(REPORT, self._on_report)
+        self._node.on_pulse(self.ask)
 
     def on_lost(self, pending: Pending, term: int) -> bool:
         """Takes a request that the leader of `term` has not committed. Returns True if it must `wait`."""
@@ -111,7 +110,7 @@ class StallReports:
             is_overdue = self._node.now_ms() - began_ms >= wait_ms
             return is_overdue or self._node.closed is not None or not self._is_in_doubt(pending)
 
-        await self._node.pulse.wait_until(is_over)
+        await self._node.wait_until(is_over)
 
     def ask(self) -> None:
         """Sends the open questions. A question or its report can be lost, so each pulse repeats them."""
@@ -122,9 +121,9 @@ class StallReports:
         peers = {peer for terms in self._unreported.values() for peer in terms}
         if known and self.leader != self._node.id:
             peers.add(self.leader)
-        question = pack_known((self._boot, self._node.core.state.term, known))
+        question = pack_known((self._boot, self._node.term, known))
         for peer in sorted(peers):
-            self._node.send(Beacon(self._node.id, peer, QUESTION, question))
+            self._node.peers.send_in_turn(peer, QUESTION, question)
 
     def _is_in_doubt(self, pending: Pending) -> bool:
         known = len(pending.request.stalls or ())

@@ -19,7 +19,6 @@ from typing import Any
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.raft.core.errors import ProposalRefused
-from mufakat_server.raft.core.types import NOT_OPEN
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
@@ -65,6 +64,7 @@ class Writer:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = replica_of(context)
+        self._log = self._node.leader_log
         self._store = self._node.machine.inner.store
         self._views = context.parts[Views]
         self._long_interpreter = self._views.new_interpreter()
@@ -80,8 +80,7 @@ class Writer:
         self._resume_index = 0
         #: The last entry of a large commit that this class has appended or has inherited from a long write.
         self._large_index = 0
-        # A held command must be rejected before its node gives up on it, which would leave its outcome unknown.
-        self._hold_ms_max = self._node.config.request_timeout_ms * 2 // 3
+        self._has_gate = False
         self._set_gate()
 
     def accept(self, node: str, message: ForwardedRequests) -> None:
@@ -99,32 +98,31 @@ class Writer:
                     job.preset = NO_ARRAY
             _requeue(self._blocked)
 
-    def close(self, now_ms: int) -> None:
+    def close(self) -> None:
         """Drops all requests. Their origins send them to the next leader, unless their entries are committed."""
         if self._long_write is not None:
             self._long_write.cancel()
         self._unapplied.clear()
-        self._node.proposals.gate = None
-        self._node.proposals.review_held(now_ms, self._hold_ms_max)
+        self._log.set_gate(None)
+        self._log.review_held()
 
-    def on_turn(self, now_ms: int) -> bool:
+    def on_turn(self) -> bool:
         """Does the work that is possible now. Returns False if nothing is left."""
-        core, applied_index, batches = self._node.core, self._node.applier.applied_index, self._unapplied.batches
+        applied_index, batches = self._node.applied_index(), self._unapplied.batches
         while batches and batches[-1].index <= applied_index:
             self._unapplied.remove_oldest()
         if self._long_write is not None:
             self._follow(self._long_write)
-        if core.opening_index != NOT_OPEN and not core.transfer.to:
+        if self._log.is_open():
             with suppress(ProposalRefused):
-                self._append(now_ms, applied_index)
-        held = self._node.proposals.held
-        if held and now_ms - held[0][0] >= self._hold_ms_max:
+                self._append(applied_index)
+        if self._log.is_review_due():
             self._review_held()
-        is_busy = bool(batches or self._long or self._lost or self._blocked or self._node.proposals.gate)
+        is_busy = bool(batches or self._long or self._lost or self._blocked or self._has_gate)
         return is_busy or any(origin.ready for origin in self._origins.values())
 
-    def _append(self, now_ms: int, applied_index: int) -> None:
-        core, is_large_open = self._node.core, self._is_large_open()
+    def _append(self, applied_index: int) -> None:
+        is_large_open = self._is_large_open()
         if self._blocked and not is_large_open:
             _requeue(self._blocked)
         if applied_index >= self._resume_index:
@@ -133,8 +131,8 @@ class Writer:
             is_serial = applied_index < self._serial_until_index
             for origin in self._next_in_turn() if is_serial else self._origins.values():
                 if origin.is_due:
-                    self._run_batch(origin, now_ms, is_large_open)
-            if self._reservations.contested or (self._node.proposals.gate and not is_large_open):
+                    self._run_batch(origin, is_large_open)
+            if self._reservations.contested or (self._has_gate and not is_large_open):
                 self._reservations.contested.clear()
                 self._review_held()
             if self._long and not is_large_open:
@@ -142,8 +140,8 @@ class Writer:
                 self._long_write.start(self._long_interpreter, partial(self._on_bug, self._long_write))
                 self._set_gate()
         if self._long_write is not None:
-            if core.cluster_time_ms(now_ms) - core.log.last_time_ms >= PROGRESS_MS:
-                core.propose_advance(now_ms)
+            if self._log.next_time_ms() - self._log.last_time_ms() >= PROGRESS_MS:
+                self._log.advance_time()
         elif self._store.large is not None and applied_index >= self._large_index:
             asker = self._store.large.progress.node
             self._large_index = append_encoded(self._node, encode_command(SettleLarge()), ONE_WRITER_SINCE, asker)
@@ -157,22 +155,22 @@ class Writer:
         return []
 
     def _is_large_open(self) -> bool:
-        is_unapplied = self._node.applier.applied_index < self._large_index
+        is_unapplied = self._node.applied_index() < self._large_index
         return is_unapplied or self._long_write is not None or self._store.large is not None
 
     def _set_gate(self) -> None:
-        is_needed = self._reservations.contested or self._is_large_open()
-        self._node.proposals.gate = self._reservations.holds if is_needed else None
+        self._has_gate = bool(self._reservations.contested) or self._is_large_open()
+        self._log.set_gate(self._reservations.holds if self._has_gate else None)
 
     def _review_held(self) -> None:
         self._set_gate()
         self._reservations.held.clear()
-        self._node.proposals.review_held(self._node.core.now_ms, self._hold_ms_max)
+        self._log.review_held()
 
     # Batches
 
-    def _run_batch(self, origin: Origin, now_ms: int, is_large_open: bool) -> None:
-        time_ms = self._node.core.cluster_time_ms(now_ms)
+    def _run_batch(self, origin: Origin, is_large_open: bool) -> None:
+        time_ms = self._log.next_time_ms()
         staged = self._views.open(partial(self._unapplied.line, time_ms), time_ms)
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
         batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
@@ -191,7 +189,7 @@ class Writer:
                 raise
             self._unapplied.add(Appended(index, origin, batch), edits)
             if staged.steps > HEAVY_STEPS:
-                self._node.core.announce_commit()
+                self._log.announce_commit()
             origin.singles = max(0, origin.singles - 1)
         if origin.is_due:
             self._node.wake()
@@ -237,14 +235,14 @@ class Writer:
         # The cache is overfull if the reason is "overloaded". It evicts nothing before the long write is decided.
         waiting = self._blocked if result["reason"] == "overloaded" else self._lost
         waiting += [(origin, job) for job in batch.jobs]
-        self._resume_index = self._node.core.log.last_index
+        self._resume_index = self._log.last_index()
 
     # The long write
 
     def _follow(self, write: LongWrite) -> None:
         if write.failure is not None:
             self._abort(write, from_api(error_of(write.failure)) if write.failure["reason"] == "quota" else None)
-        elif write.phase is Phase.DECIDING and write.last_index <= self._node.applier.applied_index:
+        elif write.phase is Phase.DECIDING and write.last_index <= self._node.applied_index():
             self._end(write)
         else:
             write.on_turn()

@@ -59,7 +59,7 @@ async def run_all(redis: RedisCluster, commands: list[str], node: str = "node2")
 async def record() -> Recording:
     async with redis_cluster(VERSION) as redis:
         log = redis.cluster.log
-        with patch.object(log, "append", wraps=log.append) as append:
+        with patch.object(log, "commit", wraps=log.commit) as append:
             for command in WAITS:
                 (await redis.connect(WAITING_NODE)).writer.write(f"{command}\r\n".encode())
             await eventually(lambda: len(redis.cluster.machine.store.subscriptions.tables) >= len(WAITS))

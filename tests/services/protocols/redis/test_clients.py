@@ -169,6 +169,6 @@ async def test_waitaof_reports_whether_the_local_disk_has_the_writes(redis, clie
     await client("set", "k", 1)
     assert (await client("waitaof", 1, 0, 0))[0] == 1
 
-    monkeypatch.setattr(type(redis.cluster.replica().core), "durable_index", 0)
+    monkeypatch.setattr(redis.cluster.replica(), "is_durable", False)
 
     assert [(await client("waitaof", *words))[0] for words in ((0, 0, 0), (1, 0, 10))] == [0, 0]

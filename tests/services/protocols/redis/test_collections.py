@@ -31,8 +31,8 @@ async def fill(client, kind, count):
 
 def entries_of(redis, monkeypatch):
     """Returns a list that collects the next log entries."""
-    entries, append = [], redis.cluster.log.append
-    monkeypatch.setattr(redis.cluster.log, "append", lambda entry: entries.append(entry) or append(entry))
+    entries, append = [], redis.cluster.log.commit
+    monkeypatch.setattr(redis.cluster.log, "commit", lambda entry: entries.append(entry) or append(entry))
     return entries
 
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, Stopping
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import LEADERLESS_TOPIC
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.protocols.redis.client_state import subscription_table

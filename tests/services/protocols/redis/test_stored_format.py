@@ -39,7 +39,7 @@ async def check_replies(redis):
 async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis, other):
     """A restore of these values, and of one that exceeds a snapshot row, gives the same rows and sizes."""
     for entry in RECORDED.entries:
-        redis.cluster.log.append(entry)
+        redis.cluster.log.commit(entry)
 
     original, restored = redis.cluster.replica("node1"), redis.cluster.replica("node2")
     assert list(original.machine.snapshot()) == RECORDED.snapshot
@@ -70,7 +70,7 @@ async def test_recorded_entries_publish_their_messages(redis, client):
     redis.cluster.replica().troubles += [NoQuorum("no entry")] * 2
     await client.together(("SUBSCRIBE", "news"), ("SSUBSCRIBE", "shard"))
     for entry in RECORDED.entries:
-        redis.cluster.log.append(entry)
+        redis.cluster.log.commit(entry)
 
     assert await client.heard() == [b"message", b"news", b"\xff"]
     assert await client.heard() == [b"smessage", b"shard", b"part"]

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.services.base.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import LEADERLESS_TOPIC
 from mufakat_server.services.protocols.redis.client_state import tracking
 from mufakat_server.services.protocols.redis.client_state.tracking import Tracking
 from mufakat_server.services.protocols.redis.commands.server.client_tracking import forget as forget_all

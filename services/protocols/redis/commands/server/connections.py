@@ -67,7 +67,7 @@ def wait(session: Session, arguments: Arguments) -> Any:
     nodes in such a majority, for example 1 in a cluster of 3."""
     integer(arguments[1])
     at_least(0, arguments[2], "timeout is negative or not an integer")
-    return len(session.call.node().status().core.voters) // 2
+    return len(session.call.node().configuration.voters) // 2
 
 
 @connection("waitaof", 4)
@@ -82,12 +82,12 @@ async def wait_for_disks(session: Session, arguments: Arguments) -> Any:
     call, node, clock = session.call, session.call.node(), asyncio.get_running_loop().time
     deadline_s = clock() + (timeout_ms / 1000 or float("inf"))
     await call.linearizable()
-    index = node.applier.applied_index
-    while needs_local and node.core.log.durable_index < index and clock() < deadline_s:
+    index = node.applied_index()
+    while needs_local and node.status().durable_index < index and clock() < deadline_s:
         if node.closed is not None or call.is_gone or session.is_ending:
             break
         await asyncio.sleep(DURABLE_POLL_S)
-    return [int(node.core.log.durable_index >= index), len(node.status().core.voters) // 2]
+    return [int(node.status().durable_index >= index), len(node.configuration.voters) // 2]
 
 
 @connection("acl", -2)

@@ -55,7 +55,7 @@ def _sentinel_reply(sentinel: Sentinel, session: Session, arguments: Arguments) 
 @connection("role", 1)
 def role(session: Session, arguments: Arguments) -> Any:
     sentinel = session.call.context.parts[Sentinel]
-    offset = session.call.node().status().applied_index
+    offset = session.call.node().applied_index()
     if is_master_for(session):
         return [b"master", offset, []]
     master = sentinel.master("", session)
