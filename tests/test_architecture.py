@@ -406,6 +406,14 @@ def test_services_propose_commands_through_one_function():
     assert encoding == {"services.base.node.versions", *sized}
 
 
+def test_only_the_table_of_versions_defines_the_version_of_a_rule():
+    defining = re.compile(r"^[A-Z][A-Z_, ]*_SINCE\b[^=\n]*= ", re.MULTILINE)
+
+    found = [module for module in modules_in("services") if defining.search(modules()[module].read_text("utf-8"))]
+
+    assert found == ["services.base.replicated.versions"]
+
+
 def members_of(*defining: str) -> set[str]:
     """Returns the public methods and attributes of the classes in these modules."""
     found = set()

@@ -4,16 +4,20 @@ Each validation error names the invalid field.
 """
 
 import re
-from typing import Annotated, ClassVar
+from collections.abc import Callable, Iterable
+from typing import Annotated, Any, ClassVar
 
 from msgspec import Meta, Raw, Struct, field
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.names import Name, check_name
+from mufakat_server.services.base.api.access import name_refused
+from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Names
 from mufakat_server.services.base.node.context import NodeContext
 
 from . import element_cursors
-from .databases import ESCAPE, is_escaped
+from .databases import ESCAPE, is_escaped, stored_prefixes
 from .replicated.commands import KEYS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, TTL_MS_MAX, Change, ConditionalWrite
 from .replicated.tables.tags import TAGS_PER_LINE_MAX
 from .replicated.writes import INTEGER_MAX, INTEGER_MIN
@@ -231,3 +235,20 @@ def ttl_ms_of(ttl: float | None) -> int | None:
 
 def lease_ms_of(body: ReadBody | RenewBody) -> int:
     return LEASE_MS_DEFAULT if body.lease_ttl is None else max(1, round(body.lease_ttl * 1000))
+
+
+def keys_in(
+    keys: Callable[[Any], Iterable[str | None]], tags: Callable[[Any], Iterable[str]] = lambda body: ()
+) -> Names:
+    """Declares the keys and tags of a request. A prefix also covers the escaped names of its Redis keys."""
+
+    async def check(call: Call, body: Any) -> None:
+        assert call.token is not None
+        for key in keys(body):
+            if key is not None and not key.startswith(stored_prefixes(call.prefixes)):
+                raise name_refused(call.token, key)
+
+    return Names(tags, check)
+
+
+ONE_KEY = keys_in(lambda body: (body.key,))

@@ -13,7 +13,7 @@ from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ
-from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
 from mufakat_server.services.base.api.search import SLICE_SIZE, batches
 from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCommands
 
@@ -79,7 +79,7 @@ class SlowLog(Answer, kw_only=True):
     commands: list[ShownCommand]
 
 
-@operations.answers("cache.largest", get("/cache/largest"), refuses=READ, example={"prefix": "user:"})
+@operations.answers("cache.largest", get("/cache/largest"), names=NO_NAMES, refuses=READ, example={"prefix": "user:"})
 async def largest(call: Call[CacheMachine], body: LargestQuery) -> LargestKeys:
     """Find the keys with the largest values.
 
@@ -101,7 +101,7 @@ async def largest(call: Call[CacheMachine], body: LargestQuery) -> LargestKeys:
     return LargestKeys(largest=found, scanned=scanned, next=None)
 
 
-@operations.answers("cache.slowlog", get("/cache/slowlog"), example={"limit": 10})
+@operations.answers("cache.slowlog", get("/cache/slowlog"), names=NO_NAMES, example={"limit": 10})
 async def slowlog(call: Call, body: SlowLogQuery) -> SlowLog:
     """List the slow Redis commands of this node's clients, newest first.
 

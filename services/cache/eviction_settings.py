@@ -11,7 +11,7 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import Operations, get, post
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
@@ -55,7 +55,7 @@ class EvictionAndUsage(Eviction, kw_only=True):
     bytes_max: int
 
 
-@operations.answers("cache.eviction", get("/cache/eviction"), refuses=READ)
+@operations.answers("cache.eviction", get("/cache/eviction"), names=NO_NAMES, refuses=READ)
 async def show_eviction(call: Call[CacheMachine], body: EvictionQuery) -> EvictionAndUsage:
     """Show the eviction policy, and how full the cache is."""
     await call.linearizable()

@@ -40,6 +40,7 @@ from zlib import crc32
 
 from mufakat_server.common.json import encode
 from mufakat_server.common.wire import known_unpacker, pack_known
+from mufakat_server.services.base.replicated.versions import TIMES_SINCE
 
 from .replicated.collection import Collection, Page, size_of
 
@@ -48,8 +49,6 @@ SMALL_HASH, HASH, TIMED_HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
 )  # fmt: skip
 #: Kind -> the type name that Redis reports, where the two names differ.
 _TYPES = {SMALL_HASH: "hash", TIMED_HASH: "hash", BITMAP: "string"}
-#: The log version from which a timed hash, and the time of a consumer's last delivery, may be stored.
-TIMES_SINCE = 9
 #: A hash within both limits keeps its fields in insertion order. Programs rely on this order in small Redis hashes.
 SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 

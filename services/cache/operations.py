@@ -5,9 +5,9 @@ result of `apply`, never from a later read of the state machine. A cache *line* 
 for reads, `line_listing` for lists of lines, and `watching` for change events.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing
-from typing import TypeVar, get_args
+from typing import Any, TypeVar, get_args
 
 import msgspec
 from msgspec import UNSET, Raw
@@ -19,11 +19,12 @@ from mufakat_server.raft.hooks import RESTORED_TOPIC, ServiceHooks
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import Event, Operations, get, post
+from mufakat_server.services.base.api.operation import NO_NAMES, Event, Operations, fields, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, answers, bodies
+from .bodies import ONE_KEY, keys_in
 from .element_cursors import check_cursor
 from .elements import elements_of
 from .eviction_settings import watch_evictions
@@ -104,6 +105,7 @@ def _attach_parts(context: NodeContext, node: Replica[CacheMachine], coherence: 
 @cache.answers(
     "cache.put",
     post("/cache/put", "/cache/write", elsewhere=("/cache/set",)),
+    names=keys_in(lambda body: (body.key,), tags=lambda body: body.tags),
     refuses=(*WRITE, "version_mismatch", "lease_lost"),
     example=_KEY | {"val": _VALUE},
 )
@@ -116,7 +118,7 @@ async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written
 
 
 @cache.answers(
-    "cache.get", post("/cache/get"), refuses=(*WRITE, "stopping"), right="reader", example=_KEY
+    "cache.get", post("/cache/get"), names=ONE_KEY, refuses=(*WRITE, "stopping"), right="reader", example=_KEY
 )
 async def get_value(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw:
     """Read a value.
@@ -131,7 +133,7 @@ async def get_value(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.
     return answers.get_answer_of(answers.noting_size(call, await read_one(call, body)))
 
 
-@cache.answers("cache.read", get("/cache/read"), refuses=WRITE, has_head=False, example=_KEY)
+@cache.answers("cache.read", get("/cache/read"), names=ONE_KEY, refuses=WRITE, has_head=False, example=_KEY)
 async def read(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Read | answers.NotFound | Raw:
     """Read a value with `GET`."""
     held = find(call, body)
@@ -141,7 +143,7 @@ async def read(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Read 
 
 
 @cache.answers(
-    "cache.renew", post("/cache/renew"), refuses=WRITE, example=_KEY | {"lease": 9, "lease_ttl": 10}
+    "cache.renew", post("/cache/renew"), names=ONE_KEY, refuses=WRITE, example=_KEY | {"lease": 9, "lease_ttl": 10}
 )
 async def renew(call: Call[CacheMachine], body: bodies.RenewBody) -> answers.Renewed | answers.LeaseEnded:
     """Renew a fill lease.
@@ -157,7 +159,11 @@ async def renew(call: Call[CacheMachine], body: bodies.RenewBody) -> answers.Ren
 
 
 @cache.answers(
-    "cache.delete", post("/cache/delete"), refuses=(*WRITE, "version_mismatch", "lease_lost"), example=_KEY
+    "cache.delete",
+    post("/cache/delete"),
+    names=ONE_KEY,
+    refuses=(*WRITE, "version_mismatch", "lease_lost"),
+    example=_KEY,
 )
 async def delete(call: Call[CacheMachine], body: bodies.DeleteBody) -> answers.Deleted | NotKept:
     """Remove a value. With `if_version`, remove it only if it has that version."""
@@ -168,6 +174,7 @@ async def delete(call: Call[CacheMachine], body: bodies.DeleteBody) -> answers.D
 @cache.answers(
     "cache.incr",
     post("/cache/incr"),
+    names=ONE_KEY,
     refuses=(*WRITE, "not_an_integer", "out_of_range"),
     example={"key": "visits", "by": 1},
 )
@@ -182,7 +189,12 @@ async def incr(call: Call[CacheMachine], body: bodies.IncrBody) -> answers.Count
 
 
 @cache.answers(
-    "cache.mget", post("/cache/mget"), refuses=(*READ, "quota"), right="reader", example={"keys": ["a", "b"]}
+    "cache.mget",
+    post("/cache/mget"),
+    names=keys_in(lambda body: body.keys),
+    refuses=(*READ, "quota"),
+    right="reader",
+    example={"keys": ["a", "b"]},
 )
 async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items:
     """Read several values.
@@ -196,9 +208,14 @@ async def mget(call: Call[CacheMachine], body: bodies.KeysBody) -> answers.Items
     return answers.Items(items=items)
 
 
+def _tags(body: Any) -> Iterable[str]:
+    return (tag for item in body.items for tag in item.tags)
+
+
 @cache.answers(
     "cache.mput",
     post("/cache/mput"),
+    names=keys_in(lambda body: (item.key for item in body.items), _tags),
     refuses=(*WRITE, "version_mismatch"),
     example={"items": [{"key": "a", "val": 1}, {"key": "b", "val": 2}]},
 )
@@ -218,6 +235,7 @@ async def mput(call: Call[CacheMachine], body: bodies.PutManyBody) -> answers.Wr
 @cache.answers(
     "cache.commit",
     post("/cache/commit"),
+    names=keys_in(lambda body: (*(item.key for item in body.items), *body.delete, *body.if_versions), _tags),
     refuses=(*WRITE, "version_mismatch"),
     example={"if_versions": {"a": 0}, "items": [{"key": "b", "val": 2}], "delete": ["c"]},
 )
@@ -234,7 +252,9 @@ async def commit(call: Call[CacheMachine], body: bodies.CommitBody) -> answers.C
     return done_of(result, answers.Committed)
 
 
-@cache.answers("cache.invalidate", post("/cache/invalidate"), refuses=WRITE, example={"tag": "users"})
+@cache.answers(
+    "cache.invalidate", post("/cache/invalidate"), names=fields("tag"), refuses=WRITE, example={"tag": "users"}
+)
 async def invalidate(call: Call[CacheMachine], body: bodies.InvalidateBody) -> answers.Invalidated | NotKept:
     """Remove all values that have a tag.
 
@@ -252,7 +272,7 @@ async def _write(call: Call[CacheMachine], command: Delete | Incr, done: type[Do
     return done_of(await write(call, command), done)
 
 
-@cache.answers("cache.elements", get("/cache/elements"), refuses=WRITE, has_head=False, example=_KEY)
+@cache.answers("cache.elements", get("/cache/elements"), names=ONE_KEY, refuses=WRITE, has_head=False, example=_KEY)
 async def elements(call: Call[CacheMachine], body: bodies.ElementsQuery) -> answers.Elements | answers.NoCollection:
     """Read a page of a Redis hash, list, set, sorted set or stream.
 
@@ -268,14 +288,14 @@ async def elements(call: Call[CacheMachine], body: bodies.ElementsQuery) -> answ
     return replace(elements_of(row.value, row.version, body), stale=stale)
 
 
-@cache.answers("cache.line", get("/cache/line"), refuses=READ, example=_KEY)
+@cache.answers("cache.line", get("/cache/line"), names=ONE_KEY, refuses=READ, example=_KEY)
 async def line(call: Call[CacheMachine], body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
     """Show the metadata of one cache line, and which nodes cache it."""
     row = await row_of(call, bodies.key_of(call.context, body.key))
     return answers.NoLine() if row is None else msgspec.convert(row, answers.LineShown, from_attributes=True)
 
 
-@cache.answers("cache.lines", get("/cache/lines"), refuses=READ, example={"prefix": "user:"})
+@cache.answers("cache.lines", get("/cache/lines"), names=NO_NAMES, refuses=READ, example={"prefix": "user:"})
 async def lines(call: Call[CacheMachine], body: bodies.LinesQuery) -> answers.Listed:
     """List cache lines.
 
@@ -289,6 +309,7 @@ async def lines(call: Call[CacheMachine], body: bodies.LinesQuery) -> answers.Li
 @cache.events(
     "cache.watch",
     get("/cache/watch"),
+    names=keys_in(lambda body: (body.key, body.prefix)),
     of=EVENTS,
     refuses=("quota", *get_args(answers.EndReason)),
     example={"prefix": "user:"},

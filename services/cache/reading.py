@@ -26,6 +26,7 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.command import Command, ResultT
+from mufakat_server.services.base.replicated.versions import ORDERED_SINCE
 
 from .answers import Found, Item, hit_of, item_of
 from .bodies import KeysBody, ReadBody, key_of, lease_ms_of
@@ -55,8 +56,6 @@ SETTLED_POLL_S = 0.05
 #: Upper limit of `retry_in_s`, the suggested delay for a client while another client holds the fill lease.
 RETRY_S_MAX = 1.0
 
-#: From this log version on, every possible leader releases responses in log order (docs/coherence.md).
-ORDERED_SINCE = 9
 
 _ABSENT: Found = {"hit": False, "state": "I"}
 #: Stands in for a fill of a key that is certainly missing.

@@ -8,11 +8,10 @@ from msgspec import Struct
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.settings.config import CACHE_FALLBACKS, Settings
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE
 
 from . import GROUP
 
-#: From this log version on, a command may be larger than one log entry.
-LARGE_REQUESTS_SINCE = 9
 #: The limits in older log versions that have no setting.
 _OLD_LIMITS = {"script_ms": 1_000, "patterns": 100}
 _OLD_DATA_BYTES = 32 << 20

@@ -16,7 +16,7 @@ from mufakat_server.raft.errors import NoLeader, NotKnownToAll, OutcomeUnknown, 
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
-from mufakat_server.services.base.replicated.versions import since
+from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE, since
 
 from . import GROUP
 from .local.coherence import Coherence
@@ -25,7 +25,7 @@ from .replicated.directory import M
 from .replicated.machine import CacheMachine
 from .replicated.results import ConditionalWriteResult, WriteResult
 from .replicated.uploads import in_pieces
-from .request_limits import LARGE_REQUESTS_SINCE, limits_of
+from .request_limits import limits_of
 
 #: Maximum total size of the keys and values in a batched entry. A larger value gets its own entry.
 BATCH_BYTES_MAX = 32 << 10

@@ -16,7 +16,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.answers import NotKept, check, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import Event, Operations, get, post
+from mufakat_server.services.base.api.operation import NO_NAMES, Event, Names, Operations, fields, get, post
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.replica import Replica
@@ -97,6 +97,7 @@ def attach(context: NodeContext, node: Replica[LockMachine]) -> ServiceHooks:
 @lock.answers(
     "lock.acquire",
     post("/lock/acquire", elsewhere=("/lock/lock",)),
+    names=fields("key", "name"),
     refuses=(*WRITE, "deadlock"),
     example=_EXAMPLE | {"ttl": 60, "wait": 5},
 )
@@ -118,6 +119,7 @@ async def acquire(call: Call[LockMachine], body: bodies.AcquireBody) -> Granted 
 @lock.answers(
     "lock.acquire_many",
     post("/lock/acquire_many"),
+    names=Names(lambda body: (name for each in body.locks for name in (each.key, each.name))),
     refuses=(*WRITE, "deadlock"),
     example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "ttl": 60, "wait": 5},
 )
@@ -163,6 +165,7 @@ def _failed(call: Call, result: AcquireResult) -> AcquireResult:
 @lock.answers(
     "lock.release",
     post("/lock/release", elsewhere=("/lock/unlock",)),
+    names=fields("key", "name"),
     refuses=WRITE,
     example=_EXAMPLE,
 )
@@ -175,7 +178,9 @@ async def release(call: Call[LockMachine], body: bodies.ReleaseBody) -> Released
     return to_answer(result, Released, NotHeld)
 
 
-@lock.answers("lock.renew", post("/lock/renew"), refuses=WRITE, example=_EXAMPLE | {"ttl": 30})
+@lock.answers(
+    "lock.renew", post("/lock/renew"), names=fields("key", "name"), refuses=WRITE, example=_EXAMPLE | {"ttl": 30}
+)
 async def renew(call: Call[LockMachine], body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
     """Renew a lock so that it expires `ttl` seconds from now."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
@@ -202,7 +207,14 @@ async def _change_hold(call: Call[LockMachine], command: Release | Renew) -> Com
     return {"ok": False, "reason": "not_held"}
 
 
-@lock.answers("lock.force_release", post("/lock/force_release"), refuses=WRITE, right="admin", example={"key": "A"})
+@lock.answers(
+    "lock.force_release",
+    post("/lock/force_release"),
+    names=fields("key", "name"),
+    refuses=WRITE,
+    right="admin",
+    example={"key": "A"},
+)
 async def force_release(call: Call[LockMachine], body: bodies.ForceReleaseBody) -> ForceReleased | Free | NotKept:
     """Release a lock without the consent of its holders.
 
@@ -229,6 +241,7 @@ async def force_release(call: Call[LockMachine], body: bodies.ForceReleaseBody) 
 @lock.answers(
     "lock.validate",
     post("/lock/validate"),
+    names=fields("key", "name"),
     refuses=(*READ, "fenced"),
     right="reader",
     example={"key": "A", "token": 7},
@@ -243,7 +256,7 @@ async def validate(call: Call[LockMachine], body: bodies.ValidateBody) -> Valid 
     return answer
 
 
-@lock.answers("lock.status", get("/lock/status"), refuses=READ, example={"key": "A"})
+@lock.answers("lock.status", get("/lock/status"), names=fields("key", "name"), refuses=READ, example={"key": "A"})
 async def status(call: Call[LockMachine], body: bodies.LockBody) -> Status:
     """Show the holders and waiters of a lock."""
     key = bodies.key_of(body, call.context)
@@ -252,7 +265,12 @@ async def status(call: Call[LockMachine], body: bodies.LockBody) -> Status:
 
 
 @lock.events(
-    "lock.watch", get("/lock/watch"), of={"holders": Holders}, refuses=(*READ, "quota"), example={"key": "A"}
+    "lock.watch",
+    get("/lock/watch"),
+    names=fields("key", "name"),
+    of={"holders": Holders},
+    refuses=(*READ, "quota"),
+    example={"key": "A"},
 )
 async def watch(call: Call[LockMachine], body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
     """Watch the holders of a lock.
@@ -266,7 +284,7 @@ async def watch(call: Call[LockMachine], body: bodies.WatchQuery) -> AsyncIterat
             yield batch
 
 
-@lock.answers("lock.list", get("/lock/list"), refuses=READ, example={"prefix": "job:"})
+@lock.answers("lock.list", get("/lock/list"), names=NO_NAMES, refuses=READ, example={"prefix": "job:"})
 async def list_locks(call: Call[LockMachine], body: bodies.ListQuery) -> Listed:
     """List the held locks, by key or by number of waiters.
 
@@ -276,7 +294,9 @@ async def list_locks(call: Call[LockMachine], body: bodies.ListQuery) -> Listed:
     return await listing.page_of(call, body)
 
 
-@lock.answers("lock.graph", get("/lock/graph"), refuses=READ, example={"client_id": "client1"})
+@lock.answers(
+    "lock.graph", get("/lock/graph"), names=fields("key", "name"), refuses=READ, example={"client_id": "client1"}
+)
 async def graph(call: Call[LockMachine], body: bodies.GraphQuery) -> Graph:
     """Show the wait-for graph of owners and locks.
 

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, refused
-from mufakat_server.services.base.api.operation import BY_STREAM, Event, File, Operations, get, post
+from mufakat_server.services.base.api.operation import BY_STREAM, NO_NAMES, Event, File, Operations, get, post
 from mufakat_server.services.base.node.last_backup import last_backup_ms, record_backup
 
 from .groups import GroupQuery, OneGroup, requested_groups, single_group
@@ -56,7 +56,7 @@ class BackupPart(Struct):
     base64: bytes
 
 
-@operations.answers("node.backups", get("/backups"), example={"group": "lock"})
+@operations.answers("node.backups", get("/backups"), names=NO_NAMES, example={"group": "lock"})
 async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
     """Get the time of the last backup that this node has served or was told about.
 

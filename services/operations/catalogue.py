@@ -1,12 +1,12 @@
 """The registry of services: the state machine and the operations of each group."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any
 
 from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.raft.state_machine import FIRST_VERSION
-from mufakat_server.services.base.api.operation import Operations
+from mufakat_server.services.base.api.operation import Operation
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.machine import (
@@ -27,10 +27,8 @@ from mufakat_server.services.compat.queue import Version0QueueMachine
 from mufakat_server.services.lock import operations as lock_operations
 from mufakat_server.services.lock.local.absent_nodes import drop_absent_waiters
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.queue import operations as queue_operations
-from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
+from mufakat_server.services.queue import service as queue
 from mufakat_server.services.queue.replicated.machine import QueueMachine
-from mufakat_server.services.queue.sweeps.operations import queue as queue_table
 
 from . import elections, history, limits, maintenance, members, partitions, prometheus, status
 from .backups import operations as backup_operations
@@ -48,7 +46,7 @@ class Service:
     machine: Callable[[], ServiceMachine]
     #: Creates the state machine for log version 0, the log format of the oldest release.
     version0_machine: Callable[[], Version0Machine]
-    operations: Operations
+    operations: Iterable[Operation]
     #: Creates the service's local parts, gauges and listeners. Called once, when the Raft node is created.
     attach: Callable[[NodeContext, Replica[Any]], ServiceHooks]
     #: An optional background task. It may run as long as the node does.
@@ -66,7 +64,7 @@ SERVICES: dict[str, Service] = {
     "lock": Service(
         LockMachine, Version0LockMachine, lock_operations.lock, lock_operations.attach, drop_absent_waiters
     ),
-    "queue": Service(QueueMachine, Version0QueueMachine, queue_table, queue_operations.attach, run_leader_tasks),
+    "queue": Service(QueueMachine, Version0QueueMachine, queue.OPERATIONS, queue.attach, queue.run_leader_tasks),
     "cache": Service(
         CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach,
         eviction_settings.set_initial_policy, has_leases=True,

@@ -8,7 +8,7 @@ from msgspec import Struct
 from mufakat_server.raft.reporting.election_history import ElectionRecord, StepName
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
 
 from .groups import GroupQuery, requested_groups
 
@@ -64,7 +64,7 @@ class Elections(Answer, kw_only=True):
     groups: dict[str, GroupElections]
 
 
-@operations.answers("node.elections", get("/elections"), example={"group": "lock"})
+@operations.answers("node.elections", get("/elections"), names=NO_NAMES, example={"group": "lock"})
 async def elections(call: Call, body: GroupQuery) -> Elections:
     """List the recent elections of each group, as this node saw them.
 

@@ -15,7 +15,7 @@ from mufakat_server.common.telemetry.history import INTERVAL_SECONDS, SAMPLES_MA
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
 from mufakat_server.services.base.api.table import Table
 from mufakat_server.services.base.node.context import NodeContext
 
@@ -48,7 +48,7 @@ class ToldHistory(Answer, kw_only=True):
     columns: Mapping[str, list[float | None]]
 
 
-@operations.answers("node.history", get("/history"), example={"samples": 12})
+@operations.answers("node.history", get("/history"), names=NO_NAMES, example={"samples": 12})
 async def history(call: Call, body: HistoryQuery) -> ToldHistory:
     """Get this node's request rates and latencies for the last 15 minutes."""
     context = call.context

@@ -14,7 +14,8 @@ from mufakat_server.common.telemetry.history import INTERVAL_SECONDS
 from mufakat_server.common.telemetry.item_history import ItemHistory
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.operation import Operations, post
+from mufakat_server.services.base.api.operation import Operations, fields, post
+from mufakat_server.services.cache.bodies import keys_in
 from mufakat_server.services.cache.local.history import PrefixHistory
 from mufakat_server.services.lock.bodies import LockBody, key_of
 from mufakat_server.services.lock.local.history import LockHistory
@@ -49,7 +50,14 @@ class ItemSamples(Answer, kw_only=True):
     columns: Mapping[str, list[float | None]]
 
 
-@_lock.answers("lock.history", post("/lock/history"), refuses=_START, right="reader", example={"key": "A"})
+@_lock.answers(
+    "lock.history",
+    post("/lock/history"),
+    names=fields("key", "name"),
+    refuses=_START,
+    right="reader",
+    example={"key": "A"},
+)
 async def lock_history(call: Call, body: LockBody) -> ItemSamples:
     """Get this node's samples of one lock for the last 15 minutes.
 
@@ -58,7 +66,14 @@ async def lock_history(call: Call, body: LockBody) -> ItemSamples:
     return _samples(call, LockHistory, key_of(body, call.context))
 
 
-@_queue.answers("queue.history", post("/queue/history"), refuses=_START, right="reader", example={"queue": "jobs"})
+@_queue.answers(
+    "queue.history",
+    post("/queue/history"),
+    names=fields("queue"),
+    refuses=_START,
+    right="reader",
+    example={"queue": "jobs"},
+)
 async def queue_history(call: Call, body: QueueHistoryBody) -> ItemSamples:
     """Get this node's samples of one queue for the last 15 minutes.
 
@@ -69,7 +84,14 @@ async def queue_history(call: Call, body: QueueHistoryBody) -> ItemSamples:
     return _samples(call, QueueHistory, name)
 
 
-@_cache.answers("cache.history", post("/cache/history"), refuses=_START, right="reader", example={"prefix": "a:"})
+@_cache.answers(
+    "cache.history",
+    post("/cache/history"),
+    names=keys_in(lambda body: (body.prefix,)),
+    refuses=_START,
+    right="reader",
+    example={"prefix": "a:"},
+)
 async def prefix_history(call: Call, body: PrefixHistoryBody) -> ItemSamples:
     """Get this node's samples of the keys with a prefix for the last 15 minutes.
 

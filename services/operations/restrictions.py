@@ -10,12 +10,11 @@ from dataclasses import replace
 from typing import Any
 
 from mufakat_server.common.settings.config import Settings
+from mufakat_server.services.base.api.access import check_names, out_of_bounds
 from mufakat_server.services.base.api.audit import AuditEntry
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.operation import Kind, Operation
 from mufakat_server.services.base.api.table import Table
-
-from .prefix_rules import check_request
 
 
 def restricted(table: Table, settings: Settings) -> Table:
@@ -32,7 +31,7 @@ def _wrapped(operation: Operation) -> Operation:
 def _answering(operation: Operation) -> Callable[[Call, Any], Awaitable[Any]]:
     async def answer(call: Call, body: Any) -> Any:
         with _audit(operation, call, body) as entry:
-            await check_request(operation, call, body)
+            await _check_prefixes(operation, call, body)
             result = await operation.carry_out(call, body)
             if entry is not None:
                 entry.response, entry.result = result, "ok" if result.ok else result.reason
@@ -44,7 +43,7 @@ def _answering(operation: Operation) -> Callable[[Call, Any], Awaitable[Any]]:
 def _yielding(operation: Operation) -> Callable[[Call, Any], AsyncIterator[Any]]:
     async def parts(call: Call, body: Any) -> AsyncIterator[Any]:
         with _audit(operation, call, body):
-            await check_request(operation, call, body)
+            await _check_prefixes(operation, call, body)
             async with aclosing(operation.carry_out(call, body)) as source:
                 async for part in source:
                     yield part
@@ -56,3 +55,15 @@ def _audit(operation: Operation, call: Call, body: Any) -> AbstractContextManage
     if not operation.is_audited:
         return nullcontext()
     return AuditEntry(call.token, call.asked_from, call.protocol, operation.name, body).recording()
+
+
+async def _check_prefixes(operation: Operation, call: Call, body: Any) -> None:
+    """Raises a 403 `ApiError` if the request uses a name outside the prefixes of its token."""
+    token, names = call.token, operation.names
+    if token is None or not token.is_limited:
+        return
+    if names is None:
+        raise out_of_bounds(token, f"`{operation.name}`, which concerns the whole cluster")
+    check_names(token, names.read(body))
+    if names.check is not None:
+        await names.check(call, body)

@@ -15,7 +15,7 @@ from mufakat_server.services.base.api.advertising import redis_address_for, site
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
 from mufakat_server.services.base.api.other_nodes import members_of
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.event_loop_pauses import RecentPauses
@@ -178,7 +178,7 @@ class Status(Answer, kw_only=True):
     partitions_allowed: bool
 
 
-@operations.answers("node.health", get("/health"), right="public")
+@operations.answers("node.health", get("/health"), names=NO_NAMES, right="public")
 async def health(call: Call, body: NoQuery) -> Health:
     """Get this node's health and its role in each group.
 
@@ -190,13 +190,13 @@ async def health(call: Call, body: NoQuery) -> Health:
     return Health(**asdict(flat), cluster=context.reported_cluster_id, groups=groups)
 
 
-@operations.answers("node.livez", get("/livez"), right="public")
+@operations.answers("node.livez", get("/livez"), names=NO_NAMES, right="public")
 async def livez(call: Call, body: NoQuery) -> Alive:
     """Check that this node's event loop is running."""
     return Alive(id=call.context.node_id)
 
 
-@operations.answers("node.readyz", get("/readyz"), refuses=("not_ready",), right="public")
+@operations.answers("node.readyz", get("/readyz"), names=NO_NAMES, refuses=("not_ready",), right="public")
 async def readyz(call: Call, body: NoQuery) -> ReadyNode:
     """Check whether this node can serve all its groups."""
     reasons = _reasons_not_ready(call.context)
@@ -206,7 +206,7 @@ async def readyz(call: Call, body: NoQuery) -> ReadyNode:
     return ReadyNode(id=call.context.node_id)
 
 
-@operations.answers("node.status", get("/status"))
+@operations.answers("node.status", get("/status"), names=NO_NAMES)
 async def status(call: Call, body: NoQuery) -> Status:
     """Get the detailed status of this node and its groups."""
     context = call.context

@@ -4,7 +4,7 @@ An operation proposes a command or runs a query, and converts the result to a re
 `services.queue.local.consuming`.
 """
 
-from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import aclosing
 from typing import Any, TypeVar
 
@@ -12,15 +12,20 @@ import msgspec
 from msgspec import UNSET, Raw
 
 from mufakat_server.common.names import check_name
-from mufakat_server.common.telemetry.metrics import Sample
-from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import BY_STREAM, Event, Operations, get, post
-from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.api.operation import (
+    BY_STREAM,
+    NO_NAMES,
+    Event,
+    Names,
+    Operations,
+    fields,
+    get,
+    post,
+)
 from mufakat_server.services.base.replicated.command import CommandResult
-from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, bodies, listing
 from .answers import (
@@ -49,16 +54,14 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
-from .local.admission import LargestQueues, check_space, replicate_send
-from .local.consuming import UndeliveredMessages, consume, consumer_args, store_of
+from .local.admission import check_space, replicate_send
+from .local.consuming import consume, consumer_args, store_of
 from .local.dates import replicate_dated
-from .local.disk_guard import DiskGuard
-from .local.history import QueueHistory
 from .local.loading import PayloadLoader, unreadable_error
-from .local.metrics import Deliveries, count_deliveries, count_enqueued, fullness, measure
+from .local.metrics import count_deliveries, count_enqueued
 from .local.retention import configure_audited, preview
-from .local.subscribing import AbandonedDeliveries, DeliveryCommand, attach_delivery, subscribe, update_unacked
-from .local.waiting import WaitLists
+from .local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
+from .ownership import messages_in
 from .replicated import commands, queries
 from .replicated.capacity import unset_max_bytes
 from .replicated.machine import QueueMachine
@@ -66,48 +69,23 @@ from .replicated.query_results import PeekResult
 from .replicated.results import SendResult
 
 _ONE = {"msg_id": "17", "receipt": "4"}
+_DELIVERY = messages_in(lambda body: (body,))
 
 Done = TypeVar("Done")
 
 queue = Operations(GROUP)
 
 
-def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
-    """Creates the local queue state of a node and registers the queue metrics."""
-    wait_lists = context.parts[WaitLists] = WaitLists(node)
-    undelivered = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
-    abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
-    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
-    deliveries = context.parts[Deliveries] = Deliveries()
-    context.parts[PayloadLoader] = PayloadLoader(node, context.background)
-    context.parts[LargestQueues] = LargestQueues(context, node)
-    guard = context.parts[DiskGuard] = DiskGuard(context, node)
-    context.on_disk_space = guard.on_space
-    context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
-
-    def read(named: Collection[str]) -> Iterable[Sample]:
-        for queue, count in deliveries.rows(named):
-            yield context.metrics.mufakat_queue_delivered_total, (queue,), count
-        for sample in measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms()):
-            # This counter rises while a restarted node replays its log, which would look like new dead letters.
-            if sample[0] is not context.metrics.mufakat_queue_dead_lettered_total or node.is_current:
-                yield sample
-
-    def totals(seconds: float) -> tuple[int, int, int]:
-        found = queries.totals(store_of(node))
-        return found.ready, found.in_flight, found.dead_letters
-
-    context.metrics.watch(read)
-    context.history.watch(("queue.depth", "queue.in_flight", "queue.dead"), totals)
-    history = context.parts[QueueHistory] = QueueHistory(node)
-    context.history.follow(history.take_sample)
-    return ServiceHooks(count_waiting=lambda: wait_lists.waiting)
-
-
 # Enqueuing
 
 
-@queue.answers("queue.enq", post("/queue/enq"), refuses=WRITE, example={"key": "user:42", "value": "hello"})
+@queue.answers(
+    "queue.enq",
+    post("/queue/enq"),
+    names=fields("queue"),
+    refuses=WRITE,
+    example={"key": "user:42", "value": "hello"},
+)
 async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
     command = bodies.enqueue_of(body, _bounds(call))
@@ -117,6 +95,7 @@ async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotK
 @queue.answers(
     "queue.push",
     post("/queue/push", elsewhere=("/queue/publish", "/queue/send")),
+    names=fields("queue"),
     refuses=WRITE,
     example={"queue": "default", "payload": {"n": 1}},
 )
@@ -127,7 +106,11 @@ async def push(call: Call[QueueMachine], body: bodies.PushBody) -> Enqueued | No
 
 
 @queue.answers(
-    "queue.enq_batch", post("/queue/enq_batch"), refuses=WRITE, example={"messages": [{"payload": 1}, {"value": 2}]}
+    "queue.enq_batch",
+    post("/queue/enq_batch"),
+    names=Names(lambda body: (body.queue if each.queue is None else each.queue for each in body.messages)),
+    refuses=WRITE,
+    example={"messages": [{"payload": 1}, {"value": 2}]},
 )
 async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> EnqueuedMany | NotKept:
     """Enqueue several messages atomically.
@@ -174,6 +157,7 @@ def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
 @queue.answers(
     "queue.deq",
     post("/queue/deq", elsewhere=("/queue/consume", "/queue/get", "/queue/receive", "/queue/subscribe")),
+    names=fields("queue"),
     refuses=WRITE,
     example={"queue": "default", "wait": 5},
 )
@@ -186,9 +170,9 @@ async def deq(
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
-    fields = consumer_args(call, body.consumer)
+    consumer = consumer_args(call, body.consumer)
     command = commands.Dequeue(
-        body.queue, body.max, visibility_ms, waits=body.wait > 0, several=body.several_per_group, **fields
+        body.queue, body.max, visibility_ms, waits=body.wait > 0, several=body.several_per_group, **consumer
     )
     result = await consume(call, command, body.wait)
     check(result)
@@ -198,7 +182,14 @@ async def deq(
     return deliveries_of(result, many=body.max > 1)
 
 
-@queue.events("queue.consume", BY_STREAM, of={"message": Message}, refuses=WRITE, example={"queue": "jobs"})
+@queue.events(
+    "queue.consume",
+    BY_STREAM,
+    names=fields("queue"),
+    of={"message": Message},
+    refuses=WRITE,
+    example={"queue": "jobs"},
+)
 async def consume_on(call: Call[QueueMachine], body: bodies.ConsumeBody) -> AsyncIterator[list[Event]]:
     """Subscribe to a queue and receive messages as they arrive.
 
@@ -214,7 +205,7 @@ async def consume_on(call: Call[QueueMachine], body: bodies.ConsumeBody) -> Asyn
             yield [Event("message", message) for message in messages]
 
 
-@queue.answers("queue.pop", post("/queue/pop"), refuses=WRITE, example={"queue": "default"})
+@queue.answers("queue.pop", post("/queue/pop"), names=fields("queue"), refuses=WRITE, example={"queue": "default"})
 async def pop(call: Call[QueueMachine], body: bodies.PopBody) -> Popped | Empty | NotKept:
     """Receive one message and acknowledge it in the same step.
 
@@ -247,7 +238,16 @@ def _check_consumer(call: Call[QueueMachine], body: bodies.DeqBody | bodies.Cons
 # Ending a delivery
 
 
-@queue.answers("queue.ack", post("/queue/ack"), refuses=WRITE, example=_ONE)
+@queue.answers(
+    "queue.ack",
+    post("/queue/ack"),
+    names=messages_in(
+        lambda body: (body, *(body.messages or ())),
+        queues=lambda body: (bodies.QUEUE_DEFAULT if each.queue is None else each.queue for each in body.then or ()),
+    ),
+    refuses=WRITE,
+    example=_ONE,
+)
 async def ack(
     call: Call[QueueMachine], body: bodies.AckBody
 ) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotKept:
@@ -270,7 +270,13 @@ async def ack(
     return to_answer(result, Acknowledged, NotCurrent)
 
 
-@queue.answers("queue.ack_batch", post("/queue/ack_batch"), refuses=WRITE, example={"messages": ["17", _ONE]})
+@queue.answers(
+    "queue.ack_batch",
+    post("/queue/ack_batch"),
+    names=messages_in(lambda body: body.messages),
+    refuses=WRITE,
+    example={"messages": ["17", _ONE]},
+)
 async def ack_batch(
     call: Call[QueueMachine], body: bodies.AckBatchBody
 ) -> AcknowledgedMany | NotAllCurrent | NotKept:
@@ -281,7 +287,7 @@ async def ack_batch(
     return to_answer(await _tracked(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
 
 
-@queue.answers("queue.nack", post("/queue/nack"), refuses=WRITE, example=_ONE)
+@queue.answers("queue.nack", post("/queue/nack"), names=_DELIVERY, refuses=WRITE, example=_ONE)
 async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
     """Requeue a message, immediately or after a `delay`.
 
@@ -290,7 +296,9 @@ async def nack(call: Call[QueueMachine], body: bodies.NackBody) -> GivenBack | N
     return to_answer(await _tracked(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
 
 
-@queue.answers("queue.extend", post("/queue/extend"), refuses=WRITE, example=_ONE | {"visibility": 60})
+@queue.answers(
+    "queue.extend", post("/queue/extend"), names=_DELIVERY, refuses=WRITE, example=_ONE | {"visibility": 60}
+)
 async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
     """Extend the time to process a message, until `visibility` seconds from now.
 
@@ -305,7 +313,7 @@ async def extend(call: Call[QueueMachine], body: bodies.ExtendBody) -> Extended 
     return to_answer(result, Extended, NotExtended)
 
 
-@queue.answers("queue.reject", post("/queue/reject"), refuses=WRITE, example=_ONE)
+@queue.answers("queue.reject", post("/queue/reject"), names=_DELIVERY, refuses=WRITE, example=_ONE)
 async def reject(call: Call[QueueMachine], body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
     """Turn a message into a dead letter immediately."""
     command = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
@@ -325,7 +333,13 @@ async def _tracked(call: Call[QueueMachine], command: DeliveryCommand) -> Comman
     return result
 
 
-@queue.answers("queue.cancel", post("/queue/cancel"), refuses=WRITE, example={"msg_ids": ["17"]})
+@queue.answers(
+    "queue.cancel",
+    post("/queue/cancel"),
+    names=messages_in(lambda body: body.msg_ids),
+    refuses=WRITE,
+    example={"msg_ids": ["17"]},
+)
 async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled | NotKept:
     """Cancel messages that are ready, delayed or in flight.
 
@@ -345,6 +359,7 @@ async def cancel(call: Call[QueueMachine], body: bodies.CancelBody) -> Cancelled
 @queue.answers(
     "queue.config",
     post("/queue/config", elsewhere=("/queue/create", "/queue/declare")),
+    names=Names(lambda body: (body.queue, body.dead_letter_queue or None)),
     refuses=WRITE,
     example={"queue": "jobs", "max_deliveries": 5},
 )
@@ -367,7 +382,7 @@ async def config(call: Call[QueueMachine], body: ConfigBody) -> Configured | Not
 # Queries
 
 
-@queue.answers("queue.stats", get("/queue/stats"), refuses=READ, example={"queue": "jobs"})
+@queue.answers("queue.stats", get("/queue/stats"), names=fields("queue"), refuses=READ, example={"queue": "jobs"})
 async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
     """Show the statistics of a queue.
 
@@ -380,13 +395,19 @@ async def stats(call: Call[QueueMachine], body: bodies.StatsQuery) -> Stats:
     return msgspec.convert(queries.describe(machine.store, body.queue, node.cluster_time_ms(), max_bytes), Stats)
 
 
-@queue.answers("queue.list", get("/queue/list"), refuses=READ, example={"prefix": "jobs"})
+@queue.answers("queue.list", get("/queue/list"), names=NO_NAMES, refuses=READ, example={"prefix": "jobs"})
 async def list_queues(call: Call[QueueMachine], body: listing.ListQuery) -> Listed:
     """List the queues, sorted by name, by a message count or by the oldest message."""
     return await listing.page_of(call, body)
 
 
-@queue.answers("queue.peek", get("/queue/peek"), refuses=READ, example={"queue": "jobs", "state": "dead"})
+@queue.answers(
+    "queue.peek",
+    get("/queue/peek"),
+    names=messages_in(lambda body: (body.msg_id or "",), queues=lambda body: () if body.msg_id else (body.queue,)),
+    refuses=READ,
+    example={"queue": "jobs", "state": "dead"},
+)
 async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     """Show messages without delivering them.
 

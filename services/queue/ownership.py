@@ -5,12 +5,14 @@ before the command is proposed. An operator may move the message to a forbidden 
 race is harmless: at worst the request removes the message, which the client was allowed to do a moment earlier.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 from mufakat_server.services.base.api.access import out_of_bounds
 from mufakat_server.services.base.api.call import Call
+from mufakat_server.services.base.api.operation import Names
 
-from .bodies import message_id_of
+from .bodies import AckItem, message_id_of
 from .local.consuming import store_of
 from .replicated.machine import QueueMachine
 from .replicated.messages import IN_FLIGHT
@@ -18,6 +20,18 @@ from .replicated.store import QueueStore
 
 #: A message id, and the receipt of one of its deliveries if the request has one.
 Named = tuple[int, str | None]
+
+
+def messages_in(
+    messages: Callable[[Any], Iterable[Any]], queues: Callable[[Any], Iterable[str]] = lambda body: ()
+) -> Names:
+    """Declares the messages and queues of a request. A message is an id, or a struct with `msg_id` and `receipt`."""
+
+    async def check(call: Call[QueueMachine], body: Any) -> None:
+        items = [AckItem(each) if isinstance(each, str) else each for each in messages(body)]
+        await check_messages(call, [(message_id_of(each.msg_id), each.receipt) for each in items if each.msg_id])
+
+    return Names(queues, check)
 
 
 async def check_messages(call: Call[QueueMachine], messages: Sequence[Named]) -> None:

@@ -46,7 +46,8 @@ class EarlierNote(Struct, frozen=True):
 class NextLockMachine(LockMachine):
     """Supports `Take` by treating it as `Acquire`."""
 
-    COMMANDS = (*LockMachine.COMMANDS, Take)
+    def command_types(self):
+        return (*super().command_types(), Take)
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
         return super().apply(context, _asked(command))

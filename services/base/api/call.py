@@ -22,8 +22,9 @@ from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes, Token
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.command import Command, ResultT
 from mufakat_server.services.base.replicated.envelope import fingerprint, propose
-from mufakat_server.services.base.replicated.key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR
+from mufakat_server.services.base.replicated.key_scopes import OUTDATED, TOKEN_SEPARATOR
 from mufakat_server.services.base.replicated.machine import MachineT
+from mufakat_server.services.base.replicated.versions import SCOPES_SINCE
 
 from .token_scopes import outdated_scopes_of, scope_of
 

@@ -2,7 +2,7 @@
 
     lock = Operations("lock")
 
-    @lock.answers("lock.release", post("/lock/release"), refuses=WRITE, example={"key": "A", "client_id": "c1"})
+    @lock.answers("lock.release", post("/lock/release"), names=fields("key"), refuses=WRITE, example={...})
     async def release(call: Call, body: ReleaseBody) -> Released | NotHeld | NotKept:
         '''Release a lock.
 
@@ -69,6 +69,24 @@ def default_role(method: str) -> Right:
     return "reader" if method in ("GET", "HEAD") else "client"
 
 
+class Names(NamedTuple):
+    """The names in a request that must begin with a prefix of its access token, such as `billing/`."""
+
+    #: Returns the locks, queues, schedules or tags in a body, with None for an omitted field.
+    read: Callable[[Any], Iterable[str | None]] = lambda body: ()
+    #: Gets the call and the body, and raises a 403 `ApiError`. For names that need more than a comparison.
+    check: Callable[[Any, Any], Awaitable[None]] | None = None
+
+
+#: For an operation whose response has no names, or only those that begin with one of `Call.prefixes`.
+NO_NAMES = Names()
+
+
+def fields(*names: str) -> Names:
+    """Declares that each of these fields of the body has a name, or None."""
+    return Names(lambda body: [getattr(body, name) for name in names])
+
+
 class Event(NamedTuple):
     """One event of a streaming operation."""
 
@@ -100,6 +118,8 @@ class Operation:
     group: str
     at: Path
     right: Right
+    #: If None, a token with prefixes cannot call the operation. That makes a new operation safe by default.
+    names: Names | None
     kind: Kind
     #: The struct with the fields of the request body or the query.
     body: type[Struct]
@@ -147,22 +167,22 @@ class Operations:
     def answers(
         self, name: str, at: Path, *, example: Mapping[str, Any] = MappingProxyType({}),
         refuses: Iterable[str] = (), right: Right | None = None, has_head: bool = True,
-        media_types: Iterable[str] = (), is_audited: bool = True,
+        media_types: Iterable[str] = (), is_audited: bool = True, names: Names | None = None,
     ) -> Callable[[Answering], Answering]:  # fmt: skip
         """Registers a coroutine as an operation with one response. `right` defaults to `default_role` of the
         method. Set `media_types` if the operation can return a `Text`."""
         return self._row(
             name, at, Kind.ANSWER, example, refuses, right, has_head=has_head, media_types=media_types,
-            is_audited=is_audited,
+            is_audited=is_audited, names=names,
         )  # fmt: skip
 
     def events(
         self, name: str, at: Path, *, of: Mapping[str, type[Struct]], example: Mapping[str, Any],
-        refuses: Iterable[str] = (), right: Right | None = None,
+        refuses: Iterable[str] = (), right: Right | None = None, names: Names | None = None,
     ) -> Callable[[Streaming], Streaming]:  # fmt: skip
         """Registers an async generator as a streaming operation. If the operation has an HTTP path, its body needs
         the field `since`: the cursor after which a reconnecting client resumes."""
-        return self._row(name, at, Kind.EVENTS, example, refuses, right, events=of)
+        return self._row(name, at, Kind.EVENTS, example, refuses, right, events=of, names=names)
 
     def file(
         self, name: str, at: Path, *, media_type: str, example: Mapping[str, Any], refuses: Iterable[str] = (),
@@ -175,6 +195,7 @@ class Operations:
         self, name: str, at: Path, kind: Kind, example: Mapping[str, Any], refuses: Iterable[str],
         right: Right | None = None, *, has_head: bool = False, media_types: Iterable[str] = (),
         events: Mapping[str, type[Struct]] = MappingProxyType({}), is_audited: bool = True,
+        names: Names | None = None,
     ) -> Callable[[Any], Any]:  # fmt: skip
         def add(carry_out: Any) -> Any:
             assert name not in self._rows, f"the operation {name} is registered twice"
@@ -187,6 +208,7 @@ class Operations:
                 group=self._group,
                 at=at,
                 right=right or default_role(at.method),
+                names=names,
                 kind=kind,
                 body=hints["body"],
                 answers=_members(hints["return"]) if kind is Kind.ANSWER else (),

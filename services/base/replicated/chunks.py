@@ -11,10 +11,12 @@ from typing import Any
 
 from mufakat_server.common.wire import pack, pack_large, unpack, unpack_large, unpacker
 
+from .versions import SPLIT_RECORDS_SINCE
+
 #: A chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: From this log version on, a record may have any size. It is split into parts of `PART_BYTES`.
-SPLIT_RECORDS_SINCE, PART_BYTES = 9, 512 << 10
+#: From the log version `SPLIT_RECORDS_SINCE` on, a larger record is split into parts of this size.
+PART_BYTES = 512 << 10
 
 #: Several times as fast as `unpack` for a small record.
 _unpack_record = unpacker(Any)

@@ -4,19 +4,23 @@
         token: int
 
     class Release(Command[ReleaseResult], frozen=True):
-        OP: ClassVar[str] = "release"
+        OP = "release"
+        DESCRIPTION = Description("lock.release", "key")
 
 A result is a plain dict, because it is stored for retries (`idempotency`). All its fields are optional:
 a rejection lacks most of them, and an older release may have stored the result.
 """
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, Self, TypedDict
+from typing import Any, ClassVar, Generic, NamedTuple, Self, TypedDict
 
 from msgspec import Struct
 from typing_extensions import TypeVar
 
+from mufakat_server.common.wire import Packed
 from mufakat_server.raft.state_machine import ApplyContext
+
+from .subjects import Subject, name
 
 
 class CommandResult(TypedDict, total=False):
@@ -42,11 +46,37 @@ ResultT = TypeVar("ResultT", bound=CommandResult, default=CommandResult, covaria
 Handler = Callable[[ApplyContext, Any], CommandResult]
 
 
-class Command(Struct, Generic[ResultT], frozen=True):
-    """A command whose result has the type `ResultT`. msgpack must be able to encode its fields."""
+class Description(NamedTuple):
+    """What `GET /log` shows of a command. Show only what the role `reader` can also get from other operations."""
 
-    #: Identifies the class of the command on disk.
+    #: The name of the public operation, if the command has one.
+    title: str
+    #: The field with the subject, or with a list of subjects. All other fields stay hidden.
+    field: str = ""
+    subject: Subject = name
+
+
+class Command(Struct, Generic[ResultT], frozen=True):
+    """A command whose result has the type `ResultT`. msgpack must be able to encode its fields.
+
+    The log stores `OP` and the fields in order, so neither may change, and a tuple arrives as a list. A new field
+    comes last. List its log version in `FIELDS_SINCE`, and its default in `ADDED`. The default is then not encoded,
+    so older nodes can still read the command, and a retry after an upgrade counts as the same request.
+    """
+
     OP: ClassVar[str]
+    #: The log version that introduced the command (`services.base.replicated.versions`).
+    SINCE: ClassVar[int]
+    DESCRIPTION: ClassVar[Description]
+
+    @classmethod
+    def description_of(cls, fields: Packed) -> Description | None:
+        """Returns the description for these encoded fields, or None if they belong to another group's command."""
+        return cls.DESCRIPTION
+
+    @classmethod
+    def field_in(cls, fields: Packed, field: str) -> Packed:
+        return fields.item(cls.__struct_fields__.index(field))
 
     @classmethod
     def handled_by(cls, handler: Callable[[ApplyContext, Self], ResultT]) -> tuple[type["Command"], Handler]:

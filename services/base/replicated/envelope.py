@@ -21,7 +21,7 @@ from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
 from mufakat_server.raft.errors import NotKnownToAll
 
 from .command import Command, ResultT
-from .versions import newest, since
+from .versions import BATCH_SINCE, newest, since
 
 if TYPE_CHECKING:
     from mufakat_server.raft.replica import RaftReplica
@@ -29,9 +29,8 @@ if TYPE_CHECKING:
 #: Command fields that can differ between retries of one request, for example because a retry uses another node.
 PER_ATTEMPT_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
 
-#: The `op` of an entry that batches several commands, and the log version that introduced it.
+#: The `op` of an entry that batches several commands.
 BATCH_OP = "shared"
-BATCH_SINCE = 7
 
 
 def propose(

@@ -18,8 +18,9 @@ from mufakat_server.common.wire import WireError, pack, pack_known, unpack
 from mufakat_server.raft.state_machine import ApplyContext
 
 from .command import CommandResult
-from .key_archive import ARCHIVE_SINCE, KEEP_MS, KeyArchive
+from .key_archive import KEEP_MS, KeyArchive
 from .limits import Limit, Limits
+from .versions import ARCHIVE_SINCE
 
 #: Memory use of a row, without its key and its response.
 ROW_OVERHEAD_BYTES = 400

@@ -12,8 +12,6 @@ from mufakat_server.raft.state_machine import ApplyContext
 from .compact_table import CompactTable
 from .key_scopes import TOKEN_SEPARATOR
 
-#: The log version from which evicted keys are archived. In older versions, they are forgotten.
-ARCHIVE_SINCE = 9
 #: The time for which a key is stored, from its first use.
 KEEP_MS = 600_000
 AUTOMATIC_KEEP_MS = 120_000

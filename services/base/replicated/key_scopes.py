@@ -14,7 +14,6 @@ cannot run a command. Otherwise a node that has not applied the new version yet 
 
 import re
 
-SCOPES_SINCE = 10
 #: Separates the scope from the client's key. A client's key is printable, so it lacks this byte.
 TOKEN_SEPARATOR = "\1"
 #: The reason in the result of a command with an outdated key. The node proposes it again, so no client sees this.

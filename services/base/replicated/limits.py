@@ -17,9 +17,9 @@ for objects and tables. The overheads were measured, and like the defaults they 
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, Literal
+from typing import Any, Literal
 
-from .command import Command, CommandResult
+from .command import Command, CommandResult, Description
 
 #: What happens at a limit. "forgets" loses something that users expect to stay. "evicts" is normal operation.
 WhenFull = Literal["rejects", "forgets", "evicts"]
@@ -52,8 +52,10 @@ class SetLimitsResult(CommandResult, total=False):
 class SetLimits(Command[SetLimitsResult], frozen=True):
     """Changes limits of the group. Each item is `(name, value)`; the value None restores the default."""
 
-    OP: ClassVar[str] = "set_limits"
-    SINCE: ClassVar[int] = 1
+    OP = "set_limits"
+    # Only the role `admin` may read the limits.
+    DESCRIPTION = Description("admin.set_limits")
+    SINCE = 1
     limits: tuple[tuple[str, int | None], ...]
 
 

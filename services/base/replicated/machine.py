@@ -20,11 +20,12 @@ from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
 from .envelope import BATCH_OP, byte_strings_in, join_commands, unpack_command
 from .idempotency import LIMITS, NOT_DONE, IdempotencyTable, result_of
-from .key_scopes import OUTDATED, SCOPES_SINCE, TOKEN_SEPARATOR, is_outdated
+from .key_scopes import OUTDATED, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
 from .versions import (
     KNOWN,
     PAYLOAD_FILES_SINCE,
+    SCOPES_SINCE,
     RaiseVersion,
     RaiseVersionResult,
     UnknownCommand,
@@ -38,16 +39,16 @@ VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"
 #: `ReplicatedMachine` applies these commands itself. The state machine of the service never sees them.
-_COMMANDS = (SetLimits, RaiseVersion)
+COMMON_COMMANDS = (SetLimits, RaiseVersion)
 
 
 class ServiceMachine(Protocol):
     """The state machine of one service. See `raft.state_machine.StateMachine` for the rules of `apply`."""
 
-    @property
-    def COMMANDS(self) -> tuple[type[Command], ...]: ...
     #: `ReplicatedMachine` changes these limits and saves them in snapshots. Do not cache their values.
     limits: Limits
+
+    def command_types(self) -> Iterable[type[Command]]: ...
 
     def apply(self, context: ApplyContext, command: Any) -> CommandResult: ...
 
@@ -154,7 +155,7 @@ class ReplicatedMachine(Generic[MachineT]):
         self.idempotency: IdempotencyTable
         self.idempotency, self.inner = self._empty_state(begins)
         self.has_state = True
-        commands: tuple[type[Command], ...] = (*self.inner.COMMANDS, *_COMMANDS)
+        commands: tuple[type[Command], ...] = (*self.inner.command_types(), *COMMON_COMMANDS)
         self._commands = {cls.OP: cls for cls in commands}
         assert len(self._commands) == len(commands), "two commands share an OP"
         assert known >= max(newest[each] for each in commands), "a command is newer than the supported version"
@@ -195,7 +196,7 @@ class ReplicatedMachine(Generic[MachineT]):
                 return {"ok": False, "reason": OUTDATED}
             if again is not None:
                 return again
-        if type(decoded) in _COMMANDS:
+        if type(decoded) in COMMON_COMMANDS:
             result = self._change(context, decoded)
         else:
             result = self.inner.apply(context, decoded)
@@ -218,7 +219,7 @@ class ReplicatedMachine(Generic[MachineT]):
         # Run the due timers first, because they may change the stored response: the original request may be waiting
         # for a lock and time out now. If an entry has several commands, only the first (`part` 0) runs the timers.
         if not context.part:
-            self.inner.advance(context, None if type(command) in _COMMANDS else command)
+            self.inner.advance(context, None if type(command) in COMMON_COMMANDS else command)
             self._settle(context)
         row = self.idempotency.find(key, context.time_ms)
         if row is None:
@@ -227,7 +228,7 @@ class ReplicatedMachine(Generic[MachineT]):
         if row.fingerprint != fingerprint:
             return {"ok": False, "reason": "idempotency_key_reused"}
         stored = result_of(row)
-        result = stored if type(command) in _COMMANDS else self.inner.repeat(context, command, stored)
+        result = stored if type(command) in COMMON_COMMANDS else self.inner.repeat(context, command, stored)
         self._settle(context)
         if result is None:
             self.idempotency.discard(key, row, context.time_ms)

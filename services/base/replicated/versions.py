@@ -4,66 +4,133 @@ A node stops when it meets an entry that it does not understand. To let two rele
 feature is used only after all members of the group support it. The rules are:
 
 - `KNOWN` increases by one with each landing on the main branch that adds a command, a field or a rule.
-- A new command class declares its version in `SINCE`. A new field goes last in its class, with its version in
-  `FIELDS_SINCE` and its default in `ADDED`. While the field has its default, it is not encoded, so older nodes can
-  still read the command.
+- A command declares its own version, and those of its later fields (`Command`). A rule has a constant below.
 - The effect of a command never changes. Different behaviour needs a new command.
 - A version is frozen once it has landed, because users install from git. The next change gets the next number.
 - All commands are proposed through `services.base.replicated.envelope`, which checks their versions.
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Any, ClassVar
+from typing import Any
 
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.state_machine import VERSION_0
 
-from .command import Command, CommandResult
+from .command import Command, CommandResult, Description
+from .subjects import public
 
-#: The highest log version that this release supports. The table lists the commands, fields and rules that each
-#: version added. Names in capitals are constants; search for them to find the code of a rule.
-#:     0   the commands and rules of the oldest release (`services.compat`), and `RaiseVersion`
-#:     1   the current state machine rules, and all commands from before log versions were introduced
-#:     2   cache: `Fill.beside`. Queue: `GiveBack.seen`
-#:     3   queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`
-#:     4   queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`
-#:     5   the upgrade of a log from version 0 to the current rules (see `AFTER_VERSION_0`)
-#:     6   cache: `ConditionalWrite`
-#:     7   entries that batch several commands
-#:         queue: `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn`, `CancelMove`; message
-#:         groups, `dedup_id` and headers; `several` and `wall_ms` of `Dequeue`; `reason` of `Nack` and `Reject`;
-#:         new settings; labels; `begins` of `Configure` and `EnqueueBatch`; failure details in dead letters
-#:         lock: `AcquireMany`; `period`, `slots` and `take` of `Acquire`; `Release.done`
-#:     8   bounded work per entry
-#:         cache: `Barrier`, `SetSubscriptions`; the fields of `ConditionalWrite` from `sender` on;
-#:         `PINNED_FOREVER_SINCE`
-#:         queue: `ReachDate`, `ChangeDelay`, `Receive`, dates of new messages; the rules for redriven and moved
-#:         messages (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`), suspect deliveries (`UNANSWERED_SINCE`)
-#:         and the TTL in dead-letter queues (`ARRIVAL_SINCE`)
-#:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
-#:     9   cache: every leader releases responses in log order (`ORDERED_SINCE`); `SetClocks`; the fields of
-#:         `ConditionalWrite` from `missing` on; key tags (`KEY_TAGS_SINCE`); `Piece`, `Joined`;
-#:         the commands of large commits;
-#:         `SetEviction` and the rules of `POLICIES_SINCE`; `SetKeyEvents`, and messages of the kind `KEY_EVENT`
-#:         queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`; `group` and `dedup_id` of
-#:         `Schedule`; the rules `AGES_SINCE`, `HASHED_IDS_SINCE`, `SCOPE_SINCE` and `LIMITED_REDRIVE_SINCE`
-#:         all groups: the archive of idempotency keys (`ARCHIVE_SINCE`); `SPLIT_RECORDS_SINCE`
-#:    10   cache: `ANNOUNCED_WRITES_SINCE`. Queue: `SWEEP_SCOPE_SINCE`
-#:         all groups: the scopes of idempotency keys (`SCOPES_SINCE`)
-#:    11   queue: `Fire.headers`; the rules `RUNNING_SINCE` and `SKIPPED_RUNS_SINCE`
-#:    12   cache: `RenewLeases`, `Incr.initial_ttl_ms`
-#:         lock: `keep_ms` of `CancelWaits` and `DropWaiters`; `Acquire.value`
-#:    13   cache: `Put.keep_copy`
-#:    14   cache: `COLUMNS_SINCE`. Queue: `ReportDisk`; the rules `PAYLOAD_FILES_SINCE` and `DISK_LIMIT_SINCE`
+#: The highest log version that this release supports.
 KNOWN = 14
-#: From this version on, a snapshot refers to large payloads instead of containing them (`raft.payloads`).
-PAYLOAD_FILES_SINCE = 14
-#: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
-#: Entries of earlier versions are still applied without this bound.
-BOUNDED_SINCE = 8
+
+# The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
+
+# Version 0. The commands and rules of the oldest release (`services.compat`), and `RaiseVersion`.
+
+# Version 1. The current rules of the state machines, and all commands from before log versions were introduced.
+
+# Version 2. Queue: `GiveBack.seen`. Cache: `Fill.beside`.
+
+# Version 3. Queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`.
+
+# Version 4. Queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`.
+
+# Version 5.
 #: The lowest version to which a log of version 0 can be raised. Older releases cannot convert a version 0 state.
 AFTER_VERSION_0 = 5
+
+# Version 6. Cache: `ConditionalWrite`.
+
+# Version 7. Lock: `AcquireMany`, `Release.done`; periods and slots of `Acquire`.
+# Queue: `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn`, `CancelMove`, `Dequeue.several`,
+# `Dequeue.wall_ms`, `Nack.reason`, `Reject.reason`, `EnqueueBatch.begins`; the fields of `Configure` from `retry_ms`
+# on; message groups, `dedup_id` and headers of `Enqueue`.
+#: An entry may batch several commands.
+BATCH_SINCE = 7
+#: Lock: the deadlock search is skipped if no cycle is possible. Before, a search that is too long rejects a request.
+FEWER_SEARCHES_SINCE = 7
+#: Queue: a dead letter records its last failure.
+FAILURES_SINCE = 7
+
+# Version 8. Queue: `ReachDate`, `ChangeDelay`, `Receive`; dates of `Enqueue`, `EnqueueBatch` and `AckThen`.
+# Cache: `Barrier`, `SetSubscriptions`; the fields of `ConditionalWrite` from `sender` on.
+#: Applying one entry does a bounded amount of work, and later entries continue what is left.
+BOUNDED_SINCE = 8
+#: Lock: a request may move ahead of other waiters to avoid a deadlock.
+REORDERING_SINCE = 8
+#: Lock: cancelling a request for several keys undoes all its holds, not just one.
+CANCELLED_TOGETHER_SINCE = 8
+#: Queue: a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
+REQUEUE_SINCE = 8
+#: Queue: a delayed message in a FIFO queue blocks the later messages of its group.
+FIFO_SINCE = 8
+#: Queue: deliveries that end by a timeout or disconnect are counted in `Details.unanswered`.
+UNANSWERED_SINCE = 8
+#: Queue: a new TTL of a `dead_letter_queue` also affects its messages. Before, their TTL is fixed on arrival.
+ARRIVAL_SINCE = 8
+#: Cache: a line without an expiry can be pinned.
+PINNED_FOREVER_SINCE = 8
+#: Cache: removals are recorded.
+REMOVALS_SINCE = 8
+
+# Version 9. Queue: `StartSweep`, `ContinueSweep`, `Extend.last_attempt`, `Redrive.after_id`, `Schedule.group`,
+# `Schedule.dedup_id`. Cache: `SetClocks`, `SetEviction`, `SetKeyEvents`, `Piece`, `Joined`, `BeginLarge`,
+# `StagePart`, `DecideLarge`, `SettleLarge`; messages of the kind `KEY_EVENT`; the fields of `ConditionalWrite` from
+# `missing` on. Raft: beacons (`raft.queries`).
+#: Evicted idempotency keys are archived. Before, they are forgotten.
+ARCHIVE_SINCE = 9
+#: A record of a snapshot may have any size.
+SPLIT_RECORDS_SINCE = 9
+#: Queue: `message_ttl` and the waiting time exclude the initial delay, and `dead_ttl` counts from the failure.
+#: Before, all three count from the enqueue.
+AGES_SINCE = 9
+#: Queue: the ids in a deduplication window are stored as hashes.
+HASHED_IDS_SINCE = 9
+#: Queue: a new move has a scope. An older move ends when it reaches a blocked message group.
+SCOPE_SINCE = 9
+#: Queue: a redrive respects the limits of the queue, and requeues each dead letter at most once.
+LIMITED_REDRIVE_SINCE = 9
+#: Cache: every possible leader releases responses in log order (docs/coherence.md).
+ORDERED_SINCE = 9
+#: Cache: key tags are invalidated. Before, they are ordinary tags.
+KEY_TAGS_SINCE = 9
+#: Cache: eviction policies, the categories `PERMANENT` and `CLAIMED`, and the rules of `admission`.
+POLICIES_SINCE = 9
+#: Cache: a command may be larger than one log entry.
+LARGE_REQUESTS_SINCE = 9
+#: Cache: a timed hash, and the time of a consumer's last delivery, may be stored.
+TIMES_SINCE = 9
+#: Cache: the leader runs the Redis writes of all nodes.
+ONE_WRITER_SINCE = 9
+
+# Version 10.
+#: Idempotency keys with an outdated scope are rejected (`key_scopes`).
+SCOPES_SINCE = 10
+#: Queue: a sweep has a scope. Before, it affects every id below its `before_id`, and the last step of a delete
+#: removes the queue or resets its settings.
+SWEEP_SCOPE_SINCE = 10
+#: Cache: a write rejects a running fill that has announced the key tag with `WRITES`.
+ANNOUNCED_WRITES_SINCE = 10
+
+# Version 11. Queue: `Fire.headers`.
+#: Queue: a queue records when each of its deliveries started.
+RUNNING_SINCE = 11
+#: Queue: a queue counts the skipped runs of its schedules.
+SKIPPED_RUNS_SINCE = 11
+
+# Version 12. Lock: `Acquire.value`, `CancelWaits.keep_ms`, `DropWaiters.keep_ms`.
+# Cache: `RenewLeases`, `Incr.initial_ttl_ms`.
+
+# Version 13. Cache: `Put.keep_copy`.
+
+# Version 14. Queue: `ReportDisk`.
+#: A snapshot refers to large payloads instead of containing them (`raft.payloads`).
+PAYLOAD_FILES_SINCE = 14
+#: Queue: memory and disk have separate limits, an unset `max_bytes` follows the disk limit, and nearly empty queues
+#: have a reserve.
+DISK_LIMIT_SINCE = 14
+#: Cache: snapshots have "lines" rows. They are faster to restore than a row per line.
+COLUMNS_SINCE = 14
 
 
 class UnknownCommand(ValueError):
@@ -86,7 +153,8 @@ class RaiseVersion(Command[RaiseVersionResult], frozen=True):
     """Raises the log version, after all members have confirmed that they support it. Later entries may use the
     features of this version. The command has no effect if the log already has this version or a higher one."""
 
-    OP: ClassVar[str] = "raise_version"
+    OP = "raise_version"
+    DESCRIPTION = Description("log version", "version", public)
     version: int
 
 

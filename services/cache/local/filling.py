@@ -53,7 +53,6 @@ EXPIRED_MAX = 10_000
 #: Delay before a failed `Fill` is retried.
 RETRY_S = 0.2
 
-
 #: `(key, token, log index of the grant)` of a lease that was granted to this node. See `ReturnLeases`.
 Grant = tuple[str, int, int]
 

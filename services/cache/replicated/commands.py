@@ -1,8 +1,4 @@
-"""Defines the commands of the cache's Raft log, as immutable structs.
-
-Commands are stored on disk under the name `OP`, so an `OP` never changes its meaning. Add a new field at the end,
-with a default. Also list it in `ADDED`. Otherwise a retry after an upgrade would count as a different request.
-`SINCE` and `FIELDS_SINCE` give the log version (the version of the log format) that introduced a command or field.
+"""Defines the commands of the cache's Raft log, by the rules of `Command`.
 
 Values are raw JSON bytes, exactly as the client sent them. A line is a key with its value. `node` is the id of the
 node that serves the client. That node becomes a holder of the line, which means that it may cache the line.
@@ -10,9 +6,12 @@ node that serves the client. That node becomes a holder of the line, which means
 
 from typing import Any, ClassVar, NamedTuple
 
-from mufakat_server.services.base.replicated.command import Command, CommandResult
+from mufakat_server.common.wire import Packed
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.envelope import unpack_command
+from mufakat_server.services.base.replicated.subjects import DECODED_LENGTH_MAX, first_of, printable_bytes, public
 
+from ..databases import key_in, stored_prefixes
 from .collection import Splice
 from .results import (
     BarrierResult,
@@ -71,6 +70,28 @@ CONTINUED = "\1"
 ENQUEUING, STORING, BOOKKEEPING, DRAINING = range(4)
 
 
+def _key(packed: Packed, prefixes: tuple[str, ...]) -> str | None:
+    """A cache key. A Redis key appears as its client wrote it, with its database unless that is 0."""
+    text = first_of(packed)
+    if not isinstance(text, str):
+        return ""
+    if not text.startswith(stored_prefixes(prefixes)):
+        return None
+    database, given = key_in(text[:DECODED_LENGTH_MAX])
+    return printable_bytes(given) + (f" (db {database})" if database else "")
+
+
+def _channel(message: Packed, prefixes: tuple[str, ...]) -> str | None:
+    """The channel of a Pub/Sub message."""
+    if message.item(0).scalar() == KEY_EVENT:
+        # Its channel can contain a key, so the beginning of the channel does not tell who may see it.
+        return "(key event)"
+    given = message.item(1).scalar()
+    if not isinstance(given, bytes):
+        return ""
+    return printable_bytes(given) if given.startswith(tuple(each.encode() for each in prefixes)) else None
+
+
 class Put(Command[WriteResult], frozen=True):
     """Writes one value. A `ttl_ms` of None means no expiry.
 
@@ -78,7 +99,8 @@ class Put(Command[WriteResult], frozen=True):
     with that token must still be valid. If `keep_copy` is False, the line has no holder until it is read.
     """
 
-    OP: ClassVar[str] = "put"
+    OP = "put"
+    DESCRIPTION = Description("cache.put", "key", _key)
     ADDED: ClassVar[dict[str, Any]] = {"tags": (), "lease": None, "keep_copy": True}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_copy": 13}
     key: str
@@ -94,7 +116,8 @@ class Put(Command[WriteResult], frozen=True):
 class PutMany(Command[WriteResult], frozen=True):
     """Writes several values atomically. The keys are distinct, because the API rejects duplicates."""
 
-    OP: ClassVar[str] = "mput"
+    OP = "mput"
+    DESCRIPTION = Description("cache.mput", "items", _key)
     items: tuple[PutItem, ...]
     node: str
 
@@ -121,8 +144,9 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     claimed: the keys that are written because they were missing. They may be locks.
     """
 
-    OP: ClassVar[str] = "commit"
-    SINCE: ClassVar[int] = 6
+    OP = "commit"
+    DESCRIPTION = Description("cache.commit", "changes", _key)
+    SINCE = 6
     ADDED: ClassVar[dict[str, Any]] = {
         "sender": "", "number": 0, "scripts": (), "absent_since": 0, "edits": (), "messages": (),
         "subscriptions": None, "uses_reserve": False, "claims": (), "missing": (), "wall_ms": 0,
@@ -151,12 +175,23 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     purpose: int = STORING
     claimed: tuple[str, ...] = ()
 
+    @classmethod
+    def description_of(cls, fields: Packed) -> Description:
+        """The log has the effects of Redis commands, and not their names."""
+        if cls.field_in(fields, "changes").length() == 0:
+            if cls.field_in(fields, "messages").length():
+                return Description("redis.publish", "messages", _channel)
+            if cls.field_in(fields, "scripts").length():
+                return Description("redis.script")
+        return cls.DESCRIPTION
+
 
 class BeginLarge(Command[WriteResult], frozen=True):
     """Opens a large commit (`services.cache.replicated.large_commits`) for a client of `node`."""
 
-    OP: ClassVar[str] = "begin_large"
-    SINCE: ClassVar[int] = 9
+    OP = "begin_large"
+    DESCRIPTION = Description("cache.large_commit.begin")
+    SINCE = 9
     node: str
 
 
@@ -164,8 +199,9 @@ class StagePart(Command[WriteResult], frozen=True):
     """Adds a part to the open large commit. The fields are those of `ConditionalWrite`. If the key of the last edit
     is not in `changes`, the next part continues that edit."""
 
-    OP: ClassVar[str] = "stage_part"
-    SINCE: ClassVar[int] = 9
+    OP = "stage_part"
+    DESCRIPTION = Description("cache.large_commit.part", "changes", _key)
+    SINCE = 9
     versions: tuple[tuple[str, int], ...] = ()
     changes: tuple[Change, ...] = ()
     edits: tuple[Edit, ...] = ()
@@ -180,8 +216,9 @@ class StagePart(Command[WriteResult], frozen=True):
 class DecideLarge(Command[WriteResult], frozen=True):
     """Makes the open large commit take effect if it has this number of parts and fits. Otherwise discards it."""
 
-    OP: ClassVar[str] = "decide_large"
-    SINCE: ClassVar[int] = 9
+    OP = "decide_large"
+    DESCRIPTION = Description("cache.large_commit.decide")
+    SINCE = 9
     parts: int
     purpose: int = STORING
     seen_index: int = 0
@@ -190,16 +227,18 @@ class DecideLarge(Command[WriteResult], frozen=True):
 class SettleLarge(Command[WriteResult], frozen=True):
     """Moves some changes of a decided large commit into the store. Discards a large commit that is not decided."""
 
-    OP: ClassVar[str] = "settle_large"
-    SINCE: ClassVar[int] = 9
+    OP = "settle_large"
+    DESCRIPTION = Description("cache.large_commit.settle")
+    SINCE = 9
 
 
 class Piece(Command[WriteResult], frozen=True):
     """Stores bytes of an encoded command of `size` bytes (`services.cache.replicated.uploads`). Pieces are numbered
     from 0. Applying a piece twice is harmless."""
 
-    OP: ClassVar[str] = "piece"
-    SINCE: ClassVar[int] = 9
+    OP = "piece"
+    DESCRIPTION = Description("cache.large_write.part")
+    SINCE = 9
     name: str
     number: int
     size: int
@@ -210,8 +249,9 @@ class Joined(Command[WriteResult], frozen=True):
     """Applies the command whose pieces have this name, and returns its result. That command writes `keys`.
     They are left out if they are too long."""
 
-    OP: ClassVar[str] = "joined"
-    SINCE: ClassVar[int] = 9
+    OP = "joined"
+    DESCRIPTION = Description("cache.large_write", "keys", _key)
+    SINCE = 9
     name: str
     keys: tuple[str, ...]
 
@@ -219,8 +259,10 @@ class Joined(Command[WriteResult], frozen=True):
 class SetSubscriptions(Command[CommandResult], frozen=True):
     """Records what the Redis clients of `node` subscribe to or are blocked on. Applying it twice is harmless."""
 
-    OP: ClassVar[str] = "subscriptions"
-    SINCE: ClassVar[int] = 8
+    OP = "subscriptions"
+    # No operation shows the patterns that clients subscribe to, or the keys that they are blocked on.
+    DESCRIPTION = Description("redis.subscriptions", "node", public)
+    SINCE = 8
     node: str
     items: tuple[Subscription, ...]
 
@@ -239,7 +281,8 @@ class Fill(Command[FillResult], frozen=True):
     Such entries still behave that way, so that an old log replays to the same state.
     """
 
-    OP: ClassVar[str] = "fill"
+    OP = "fill"
+    DESCRIPTION = Description("cache.get", "key", _key)
     ADDED: ClassVar[dict[str, Any]] = {"lease_ms": 0, "asker": "", "claim": None, "beside": False}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"claim": 1, "beside": 2}
     key: str
@@ -253,7 +296,8 @@ class Fill(Command[FillResult], frozen=True):
 class FillMany(Command[FillManyResult], frozen=True):
     """Reads several values in one entry and makes `node` a holder of each line."""
 
-    OP: ClassVar[str] = "mfill"
+    OP = "mfill"
+    DESCRIPTION = Description("cache.mget", "keys", _key)
     keys: tuple[str, ...]
     node: str
 
@@ -262,7 +306,8 @@ class Delete(Command[DeleteResult], frozen=True):
     """Removes a value. With `if_version`, the key must have that version; 0 means that it must be missing. With
     `lease`, the command removes no value and only ends that fill lease."""
 
-    OP: ClassVar[str] = "delete"
+    OP = "delete"
+    DESCRIPTION = Description("cache.delete", "key", _key)
     ADDED: ClassVar[dict[str, Any]] = {"lease": None}
     key: str
     if_version: int | None = None
@@ -276,16 +321,18 @@ class ReturnLeases(Command[CommandResult], frozen=True):
     later entry, or if another node also has it.
     """
 
-    OP: ClassVar[str] = "giveback"
-    SINCE: ClassVar[int] = 1
+    OP = "giveback"
+    DESCRIPTION = Description("cache.return_lease", "leases", _key)
+    SINCE = 1
     leases: tuple[tuple[str, int, int], ...]
 
 
 class RenewLeases(Command[CommandResult], frozen=True):
     """Makes fill leases end `ttl_ms` from now. Each item is `(key, token)`. A lease that has ended is skipped."""
 
-    OP: ClassVar[str] = "renew_leases"
-    SINCE: ClassVar[int] = 12
+    OP = "renew_leases"
+    DESCRIPTION = Description("cache.renew", "leases", _key)
+    SINCE = 12
     leases: tuple[tuple[str, int], ...]
     ttl_ms: int
 
@@ -294,7 +341,8 @@ class Incr(Command[IncrResult], frozen=True):
     """Adds `by` to an integer. A missing key counts as 0. The line keeps its tags, and keeps its expiry unless
     `ttl_ms` is given. `initial_ttl_ms` applies only if the key is missing."""
 
-    OP: ClassVar[str] = "incr"
+    OP = "incr"
+    DESCRIPTION = Description("cache.incr", "key", _key)
     ADDED: ClassVar[dict[str, Any]] = {"initial_ttl_ms": None}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"initial_ttl_ms": 12}
     key: str
@@ -307,7 +355,8 @@ class Incr(Command[IncrResult], frozen=True):
 class Invalidate(Command[InvalidateResult], frozen=True):
     """Removes all values with `tag` and counts them. With `exact`, the count omits expired and invalidated lines."""
 
-    OP: ClassVar[str] = "invalidate"
+    OP = "invalidate"
+    DESCRIPTION = Description("cache.invalidate", "tag")
     ADDED: ClassVar[dict[str, Any]] = {"exact": False}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"exact": 4}
     tag: str
@@ -321,15 +370,17 @@ class Barrier(Command[BarrierResult], frozen=True):
     outdated if it was removed before this entry, or had expired by the entry's time.
     """
 
-    OP: ClassVar[str] = "barrier"
-    SINCE: ClassVar[int] = 8
+    OP = "barrier"
+    DESCRIPTION = Description("cache.barrier")
+    SINCE = 8
 
 
 class SetEviction(Command[SetEvictionResult], frozen=True):
     """Sets the eviction policy by its name. With `is_initial`, does nothing if a policy was ever set."""
 
-    OP: ClassVar[str] = "eviction"
-    SINCE: ClassVar[int] = 9
+    OP = "eviction"
+    DESCRIPTION = Description("cache.set_eviction")
+    SINCE = 9
     policy: str
     is_initial: bool = False
 
@@ -338,8 +389,9 @@ class SetKeyEvents(Command[CommandResult], frozen=True):
     """Sets the keyspace notifications that the leader adds to the writes of Redis clients. `flags` has the letters
     of Redis's `notify-keyspace-events`, without `A`. Empty flags turn these notifications off."""
 
-    OP: ClassVar[str] = "key_events"
-    SINCE: ClassVar[int] = 9
+    OP = "key_events"
+    DESCRIPTION = Description("redis.set_key_events")
+    SINCE = 9
     flags: str
 
 
@@ -360,18 +412,14 @@ class SetClocks(Command[CommandResult], frozen=True):
     Each item of `offsets` is a node's id followed by its `Offsets`. See `services.cache.local.outages`.
     """
 
-    OP: ClassVar[str] = "clocks"
-    SINCE: ClassVar[int] = 9
+    OP = "clocks"
+    DESCRIPTION = Description("cache.set_clocks")
+    SINCE = 9
     outage_ms: int
     offsets: tuple[tuple[str, str, int, int], ...]
 
 
-COMMANDS: tuple[type[Command], ...] = (
-    Put, PutMany, ConditionalWrite, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
-    SetClocks, BeginLarge, StagePart, DecideLarge, SettleLarge, Piece, Joined, SetEviction, SetKeyEvents,
-    RenewLeases,
-)  # fmt: skip
-_BY_OP = {command.OP: command for command in COMMANDS}
+_BY_OP = {each.OP: each for each in Command.__subclasses__() if each.__module__ == __name__}
 
 
 def decode(data: bytes) -> Command | None:

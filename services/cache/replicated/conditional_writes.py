@@ -7,6 +7,7 @@ from sys import intern
 
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import PINNED_FOREVER_SINCE, REMOVALS_SINCE
 
 from . import eviction, line_changes
 from .collection import Collection
@@ -40,7 +41,7 @@ from .results import ConditionalWriteResult, WriteResult, WriteResultT, rejected
 from .store import LineStore
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
-from .tables.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
+from .tables.removals import TRANSIENT_TOPIC
 
 #: Event topic: a `FailedEvent`.
 FAILED_TOPIC = "cache.commit_failed"
@@ -51,8 +52,6 @@ BARRIER_TOPIC = "cache.barrier"
 #: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
 BarrierEvent = tuple[int, tuple[str, ...]]
 
-#: The log version from which a line without an expiry can be pinned.
-PINNED_FOREVER_SINCE = 8
 #: The cost of a splice (an edit of a Redis collection): `SPLICE_WORK`, plus 1 per `ELEMENTS_PER_WORK` elements.
 SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
 

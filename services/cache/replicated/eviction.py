@@ -13,11 +13,12 @@ from collections.abc import Iterable, Sequence
 from math import inf
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
 
 from . import line_changes
 from .admission import Growth
 from .commands import STORING, SetEviction
-from .eviction_policies import DEFAULT_POLICY, LOCK, PERMANENT_CATEGORIES, POLICIES, POLICIES_SINCE
+from .eviction_policies import DEFAULT_POLICY, LOCK, PERMANENT_CATEGORIES, POLICIES
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
 from .line import Line, Written
 from .results import SetEvictionResult, WriteResult

@@ -5,9 +5,6 @@ A line gets its category when it is written, whatever the policy is. A change of
 
 from typing import Literal, NamedTuple
 
-#: The log version that introduced policies, the categories `PERMANENT` and `CLAIMED`, and the rules of `admission`.
-POLICIES_SINCE = 9
-
 # The categories. Snapshots contain these numbers.
 #: A string without an expiry, written through the JSON interfaces or before `POLICIES_SINCE`.
 PLAIN = 0

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import Command
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import ANNOUNCED_WRITES_SINCE, BOUNDED_SINCE, KEY_TAGS_SINCE
 
 from . import eviction, line_changes
 from .commands import BeginLarge, Invalidate
@@ -22,7 +22,7 @@ from .line_changes import LINE_CHANGES_MAX, SWEEP_LINE_CHANGES_MAX
 from .results import InvalidateResult
 from .store import LineStore
 from .tables.chunked_dict import KeySet
-from .tables.key_tags import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE, WRITES, key_tag
+from .tables.key_tags import WRITES, key_tag
 from .used_names import count_keys
 
 #: A sweep frees at most this many of each: expired lines, invalidated lines, expired leases to compute a value.

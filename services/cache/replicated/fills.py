@@ -8,12 +8,12 @@ from sys import intern
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
 
 from . import line_changes
 from .commands import Barrier, Fill, FillMany, RenewLeases, ReturnLeases
 from .conditional_writes import await_holders
 from .directory import I
-from .eviction_policies import POLICIES_SINCE
 from .results import BarrierResult, FillManyResult, FillResult, ReadResult
 from .store import LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC, LineStore
 

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from mufakat_server.common.structures.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import REMOVALS_SINCE
 
 from .line import Line, Transition, Written
 from .store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, TRANSITION_TOPIC, LineStore
 from .tables.deadlines import sweep_time_ms
-from .tables.removals import REMOVALS_SINCE
 
 #: Work budget of one entry, in *line changes* of about 4 us each. Sweeping stops after `SWEEP_LINE_CHANGES_MAX`, and
 #: eviction after `LINE_CHANGES_MAX`. The command's own writes count, too, but are never cut short.

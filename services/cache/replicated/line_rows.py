@@ -39,8 +39,6 @@ from .directory import Directories, Directory
 from .eviction_policies import PINNED, basic_category
 from .line import Line
 
-#: The log version from which snapshots have "lines" rows. They are faster to restore than a row per line.
-COLUMNS_SINCE = 14
 #: A "lines" row ends when its lines have this many `counted_bytes`. The number decides the bytes of a snapshot, which
 #: must be equal on all replicas. So changing it needs a new log version.
 ROW_BYTES = 80 << 10

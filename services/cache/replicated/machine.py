@@ -19,7 +19,6 @@ from mufakat_server.services.base.replicated.command import Command, CommandResu
 
 from . import eviction, fills, large_commits, snapshots, writes
 from .commands import (
-    COMMANDS,
     Barrier,
     BeginLarge,
     ConditionalWrite,
@@ -60,7 +59,6 @@ CommandT = TypeVar("CommandT", bound=Command)
 
 
 class CacheMachine:
-    COMMANDS: tuple[type[Command], ...] = COMMANDS
     _store_class = LineStore
 
     def __init__(self, **limits: int) -> None:
@@ -68,6 +66,9 @@ class CacheMachine:
         self.store = self._store_class(**limits)
         self.limits = self.store.limits
         self._handlers = _handlers_of(self.store)
+
+    def command_types(self) -> Iterable[type[Command]]:
+        return (*self._handlers, Joined)
 
     def apply(self, context: ApplyContext, command: Command) -> CommandResult:
         """Applies one command and returns its result."""

@@ -9,12 +9,13 @@ from typing import Any
 from msgspec import convert
 
 from mufakat_server.common.structures.merge_sort import sorted_in_parts
+from mufakat_server.services.base.replicated.versions import COLUMNS_SINCE
 
 from .commands import Offsets
 from .eviction_policies import CATEGORIES, PINNED, POLICIES
 from .large_commit_state import LargeCommitState, Progress
 from .line import Line
-from .line_rows import COLUMNS_SINCE, LineDecoder, LineEncoder
+from .line_rows import LineDecoder, LineEncoder
 from .store import LineStore
 from .tables.lru_order import RECENCY
 

@@ -8,7 +8,7 @@ from sys import maxsize
 from typing import Literal
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, CANCELLED_TOGETHER_SINCE
 
 from .commands import DropWaiters
 from .limits import LOCKS_MAX
@@ -21,8 +21,6 @@ from .wait_lists import STEPS_PER_ENTRY_MAX, hold_of, leave, live_waiter, lock_o
 
 #: Maximum number of requests that one `DropWaiters` removes.
 DROPPED_PER_ENTRY_MAX = 1_000
-#: From this version of the log format on, cancelling a request for several keys undoes all its holds, not just one.
-CANCELLED_TOGETHER_SINCE = 8
 
 
 def cancel(

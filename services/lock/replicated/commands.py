@@ -1,15 +1,13 @@
-"""Defines the commands of the lock state machine. A hold is one grant of a key to an owner.
+"""Defines the commands of the lock state machine, by the rules of `Command`.
 
-`OP` and the order of the fields are stored on disk. Never rename or reuse an `OP`, and add new fields at the end,
-with a default. Durations are in milliseconds of the Raft group's clock. The API has already validated all names.
-
-`SINCE` is the version of the log format that introduced a command. For fields that were added to a command later,
-`FIELDS_SINCE` gives that version, and `ADDED` gives the default value.
+A hold is one grant of a key to an owner. Durations are in milliseconds of the Raft group's clock. The API has already
+validated all names.
 """
 
 from typing import Any, ClassVar
 
-from mufakat_server.services.base.replicated.command import Command, CommandResult
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
+from mufakat_server.services.base.replicated.subjects import public
 
 from .results import (
     AcquireResult,
@@ -24,7 +22,8 @@ from .results import (
 class Acquire(Command[AcquireResult], frozen=True):
     """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request waits."""
 
-    OP: ClassVar[str] = "acquire"
+    OP = "acquire"
+    DESCRIPTION = Description("lock.acquire", "key")
     ADDED: ClassVar[dict[str, Any]] = {"period": "", "slots": 0, "take": 1, "value": ""}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"period": 7, "slots": 7, "take": 7, "value": 12}
 
@@ -60,8 +59,9 @@ class AcquireMany(Command[AcquireResult], frozen=True):
     """Acquires several locks atomically for `owner`. A request that waits joins the wait lists of all its locks.
     The other fields are as in `Acquire`."""
 
-    OP: ClassVar[str] = "acquire_many"
-    SINCE: ClassVar[int] = 7
+    OP = "acquire_many"
+    DESCRIPTION = Description("lock.acquire_many", "locks")
+    SINCE = 7
 
     #: `(key, exclusive)` pairs with distinct keys.
     locks: tuple[tuple[str, bool], ...]
@@ -90,7 +90,8 @@ class Release(Command[CommandResult], frozen=True):
     """Releases the lock `key` of `owner`. If `token` is given, it must be the fencing token of the hold. With `done`,
     the lock is not granted again for the `period` that it was acquired with."""
 
-    OP: ClassVar[str] = "release"
+    OP = "release"
+    DESCRIPTION = Description("lock.release", "key")
     ADDED: ClassVar[dict[str, Any]] = {"token": None, "done": False}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"token": 1, "done": 7}
 
@@ -103,7 +104,8 @@ class Release(Command[CommandResult], frozen=True):
 class Renew(Command[RenewResult], frozen=True):
     """Makes the hold of `owner` on `key` expire `ttl_ms` from now. With `token`, the hold must have that token."""
 
-    OP: ClassVar[str] = "renew"
+    OP = "renew"
+    DESCRIPTION = Description("lock.renew", "key")
     ADDED: ClassVar[dict[str, Any]] = {"token": None}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"token": 1}
 
@@ -116,7 +118,8 @@ class Renew(Command[RenewResult], frozen=True):
 class ForceRelease(Command[ForceReleaseResult], frozen=True):
     """Removes the hold of `owner` on `key`, or all holds on `key` if `owner` is None."""
 
-    OP: ClassVar[str] = "force_release"
+    OP = "force_release"
+    DESCRIPTION = Description("lock.force_release", "key")
 
     key: str
     owner: str | None = None
@@ -127,7 +130,8 @@ class CancelWait(Command[CancelWaitResult], frozen=True):
     meantime, it is released, unless another request of the same owner shares the hold. For an `AcquireMany`, `key` is
     any of its keys."""
 
-    OP: ClassVar[str] = "cancel_wait"
+    OP = "cancel_wait"
+    DESCRIPTION = Description("lock.cancel_wait", "key")
 
     key: str
     owner: str
@@ -140,8 +144,9 @@ class CancelWaits(Command[CancelWaitsResult], frozen=True):
     With `keep_ms`, an owner that has no other request keeps its place in the wait list for that long.
     """
 
-    OP: ClassVar[str] = "cancel_waits"
-    SINCE: ClassVar[int] = 1
+    OP = "cancel_waits"
+    DESCRIPTION = Description("lock.cancel_wait", "waits")
+    SINCE = 1
     ADDED: ClassVar[dict[str, Any]] = {"keep_ms": 0}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_ms": 12}
 
@@ -153,7 +158,8 @@ class DropWaiters(Command[DropWaitersResult], frozen=True):
     """Removes the waiting requests that came through `node`, after that node has restarted or become unreachable.
     One command removes at most 1,000 requests. If some remain, the field `more` of the result is true."""
 
-    OP: ClassVar[str] = "drop_waiters"
+    OP = "drop_waiters"
+    DESCRIPTION = Description("lock.drop_waiters", "node", public)
     ADDED: ClassVar[dict[str, Any]] = {"keep_ms": 0}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_ms": 12}
 

@@ -86,10 +86,6 @@ class LockMachine:
     modules `wait_lists`, `waiters`, `multi_lock`, `cancelling` and `retries`.
     """
 
-    COMMANDS: tuple[type[Command], ...] = (
-        Acquire, AcquireMany, Release, Renew, ForceRelease, CancelWait, CancelWaits, DropWaiters
-    )  # fmt: skip
-
     def __init__(self, state: LockState | None = None) -> None:
         self.state = state or LockState()
         self.limits = self.state.limits
@@ -105,6 +101,9 @@ class LockMachine:
             CancelWaits.handled_by(self._cancel_waits),
             DropWaiters.handled_by(self._drop_waiters),
         ))  # fmt: skip
+
+    def command_types(self) -> Iterable[type[Command]]:
+        return self._handlers
 
     def apply(self, context: ApplyContext, command: Command) -> CommandResult:
         """Applies one command and returns its result.

@@ -9,7 +9,7 @@ from sys import intern
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, FEWER_SEARCHES_SINCE, REORDERING_SINCE
 
 from .commands import Acquire, AcquireMany
 from .deadlock_detection import (
@@ -30,11 +30,6 @@ from .state import LockState
 from .tables import LockTables
 from .wait_lists import leave, refresh, serve
 
-#: From this version of the log format on, the deadlock search is skipped if no cycle is possible. Earlier versions
-#: always search, and reject the request if the search takes too many steps.
-FEWER_SEARCHES_SINCE = 7
-#: From this log version on, a request may move ahead of other waiters to avoid a deadlock.
-REORDERING_SINCE = 8
 #: This many steps of a deadlock search count as one unit of work. After enough units, the node lets other tasks run.
 STEPS_PER_WORK = 8
 

@@ -1,4 +1,4 @@
-"""Describes a log entry in a few words, such as `lock.acquire A`. The module `rules` has the words of each command.
+"""Describes a log entry in a few words, such as `lock.acquire A`. Each command declares its words.
 
 Descriptions are built on the event loop, for many entries at once. So only the beginning of an entry is read, and
 only the first few items of a list.
@@ -6,6 +6,7 @@ only the first few items of a list.
 
 import re
 from collections.abc import Iterable
+from functools import cache
 from itertools import islice
 
 from mufakat_server.common.settings.tokens import ALL_NAMES, Prefixes
@@ -13,11 +14,14 @@ from mufakat_server.common.wire import Packed
 from mufakat_server.raft.core.log import OVERWRITTEN_DATA_BYTES_MAX
 from mufakat_server.raft.core.membership import decode_configuration
 from mufakat_server.raft.core.types import Entry, EntryKind
+from mufakat_server.services.base.replicated.command import Command, Description
 from mufakat_server.services.base.replicated.envelope import BATCH_OP
+from mufakat_server.services.base.replicated.machine import COMMON_COMMANDS
+from mufakat_server.services.base.replicated.subjects import printable
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.sweeps.commands import StartSweep
-
-from .rules import Rule, field_of, rule_for
-from .subjects import printable
 
 DESCRIPTION_LENGTH_MAX = 200
 #: Maximum number of items that are read from a list of names, or from a batch.
@@ -74,16 +78,22 @@ def _command(command: Packed, prefixes: Prefixes) -> str:
     op, fields = command.item(0).scalar(), command.item(1)
     if op == StartSweep.OP:
         # Its fields are another command, such as a purge.
-        op, fields = field_of(StartSweep, fields, "op").scalar(), field_of(StartSweep, fields, "fields")
+        op, fields = StartSweep.field_in(fields, "op").scalar(), StartSweep.field_in(fields, "fields")
     if not isinstance(op, str) or not _OP.fullmatch(op):
         return "unreadable command"
-    rule = rule_for(op, fields)
-    if rule is None:
-        return f"unknown command {op}"
-    return _with_subjects(rule, field_of(rule.command, fields, rule.field), prefixes) if rule.field else rule.title
+    for kind in _command_types():
+        if op == kind.OP and (rule := kind.description_of(fields)):
+            return _with_subjects(rule, kind.field_in(fields, rule.field), prefixes) if rule.field else rule.title
+    return f"unknown command {op}"
 
 
-def _with_subjects(rule: Rule, field: Packed, prefixes: Prefixes) -> str:
+@cache
+def _command_types() -> list[type[Command]]:
+    machines = LockMachine(), QueueMachine(), CacheMachine()
+    return [*COMMON_COMMANDS, *(each for machine in machines for each in machine.command_types())]
+
+
+def _with_subjects(rule: Description, field: Packed, prefixes: Prefixes) -> str:
     count = field.length()
     items = [field] if count is None else islice(field.items(), ITEMS_MAX)
     subjects = [rule.subject(item, prefixes) for item in items]

@@ -11,7 +11,7 @@ from msgspec import Meta, Struct
 from mufakat_server.raft.core.types import Entry
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
-from mufakat_server.services.base.api.operation import Operations, get
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, get
 
 from ..groups import OneGroup, single_group
 from ..status import RoleName, role_name_of
@@ -55,7 +55,7 @@ class Log(Answer, kw_only=True):
     overwritten: list[LogEntry]
 
 
-@operations.answers("node.log", get("/log"), refuses=("storage_failed",), example={"group": "lock"})
+@operations.answers("node.log", get("/log"), names=NO_NAMES, refuses=("storage_failed",), example={"group": "lock"})
 async def read_log(call: Call, body: LogQuery) -> Log:
     """List the last entries of this node's Raft log.
 

@@ -7,8 +7,9 @@ from typing import Any
 
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.versions import ORDERED_SINCE
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.reading import ORDERED_SINCE, Row, read_rows, wait_released
+from mufakat_server.services.cache.reading import Row, read_rows, wait_released
 
 from .staging.call import RedisCall
 from .staging.changes import StagedChanges

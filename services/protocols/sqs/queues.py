@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import check
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.local.retention import configure_audited
 from mufakat_server.services.queue.replicated.arrivals import FIFO
@@ -13,7 +14,6 @@ from mufakat_server.services.queue.replicated.commands import ChangeDelay, Confi
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.queue.sweeps.runner import run_sweep, wait_old_deletes
-from mufakat_server.services.queue.sweeps.scope import SWEEP_SCOPE_SINCE
 
 from . import shapes
 from .addresses import queue_of_url, url_of

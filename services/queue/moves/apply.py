@@ -16,21 +16,18 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import REQUEUE_SINCE, SCOPE_SINCE
 
 from ..replicated.capacity import Capacity, quota
 from ..replicated.messages import NO_DETAILS, Details, Message
 from ..replicated.state import Lane, Queue
-from ..replicated.store import REQUEUE_SINCE, QueueStore
-from .commands import CancelMove, Move, MoveOn, Step
-from .results import CancelMoveResult, MoveResult
+from ..replicated.store import QueueStore
+from .commands import CancelMove, CancelMoveResult, Move, MoveOn, MoveResult, Step
 from .scope import MoveScope
 from .state import MOVES_MAX, FailureReason, MoveRecord
 
 #: `(lane, id, message)`. A lane lists the ready ids of one priority.
 Head = tuple[Lane, int, Message]
-
-#: From this log version on, a new move has a scope. An older move ends when it reaches a blocked message group.
-SCOPE_SINCE = 9
 
 
 def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> MoveResult:

@@ -1,17 +1,29 @@
-"""Log commands that move messages between queues. The format rules in `services.queue.replicated.commands` apply."""
+"""Log commands that move messages between queues. The rules of `Command` apply."""
 
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
-from mufakat_server.services.base.replicated.command import Command, CommandResult
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
+from mufakat_server.services.base.replicated.subjects import numbered
 
-from .results import CancelMoveResult, MoveResult
+
+class MoveResult(CommandResult, total=False):
+    #: The id of the new move. If the `reason` is "under_way", the id of the running move.
+    move_id: str
+    #: Number of messages to move.
+    count: int
+
+
+class CancelMoveResult(CommandResult, total=False):
+    #: Number of messages that were moved before the cancellation.
+    moved: int
 
 
 class Move(Command[MoveResult], frozen=True):
     """Starts a *move* of the messages that are ready now. The leader then proposes a command for each batch."""
 
-    OP: ClassVar[str] = "move"
-    SINCE: ClassVar[int] = 7
+    OP = "move"
+    DESCRIPTION = Description("queue.move", "queue")
+    SINCE = 7
     queue: str
     #: The target queue. If empty, each message returns to the queue in which it became a dead letter.
     to: str
@@ -34,14 +46,16 @@ class Step(NamedTuple):
 class MoveOn(Command[CommandResult], frozen=True):
     """Runs one step for each of several moves."""
 
-    OP: ClassVar[str] = "move_on"
-    SINCE: ClassVar[int] = 7
+    OP = "move_on"
+    DESCRIPTION = Description("queue.continue", "steps", numbered("move"))
+    SINCE = 7
     steps: tuple[Step, ...]
 
 
 class CancelMove(Command[CancelMoveResult], frozen=True):
     """Stops a move. Messages that were already moved stay in the target queue."""
 
-    OP: ClassVar[str] = "cancel_move"
-    SINCE: ClassVar[int] = 7
+    OP = "cancel_move"
+    DESCRIPTION = Description("queue.cancel_move", "move_id", numbered("move"))
+    SINCE = 7
     move_id: int

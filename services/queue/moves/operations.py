@@ -1,42 +1,73 @@
 """API operations that move messages from one queue to another."""
 
-from msgspec import UNSET
+from typing import Annotated
 
+from msgspec import UNSET, Meta, Struct
+
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.names import Name, NewName
 from mufakat_server.services.base.api.answers import NotKept, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import get, post
+from mufakat_server.services.base.api.operation import Names, Operations, fields, get, post
 
-from ..bodies import message_id_of
+from .. import GROUP
+from ..bodies import check_queue, message_id_of
 from ..local.consuming import store_of
 from ..operations import check_queue_name
+from ..ownership import check_move
 from ..replicated.machine import QueueMachine
 from ..replicated.store import QueueStore
 from ..schedules.due_times import moment_of
-from ..schedules.operations import queue as queue
-from . import bodies
+from . import commands
 from .answers import Move, MoveBegun, MoveCancelled, Moves, NotRunning, UnderWay
 from .apply import is_blocked
-from .commands import CancelMove
 from .state import MoveRecord
 
+PER_SECOND_MAX = 100_000
 _BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
 
+queue = Operations(GROUP)
 
-@queue.answers("queue.move", post("/queue/move"), refuses=WRITE, right="admin", example=_BACK)
-async def move(call: Call[QueueMachine], body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
+
+class MoveBody(Struct, forbid_unknown_fields=True):
+    queue: Name
+    to: Annotated[
+        NewName | None, Meta(description="target queue; by default, each dead letter returns to its source queue")
+    ] = None
+    per_second: Annotated[
+        Annotated[int, Meta(ge=1, le=PER_SECOND_MAX)] | None, Meta(description="rate limit; default: no limit")
+    ] = None
+
+
+class MovesQuery(Struct, forbid_unknown_fields=True):
+    queue: Name
+
+
+class CancelMoveBody(Struct, forbid_unknown_fields=True):
+    move_id: Annotated[str, Meta(min_length=1, max_length=64, description="the id that `queue.move` returned")]
+
+
+@queue.answers(
+    "queue.move", post("/queue/move"), names=fields("queue", "to"), refuses=WRITE, right="admin", example=_BACK
+)
+async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay | NotKept:
     """Start moving the ready messages of a queue to another queue.
 
     The move runs in the background. It waits for blocked message groups. Later messages are moved only if they
     get ahead of the earlier ones.
     """
-    environment, name_bytes_max = call.context.environment, call.context.settings.name_bytes_max
-    command = bodies.move_of(body, environment.wall_ms(), store_of(call.node()).queues, name_bytes_max)
+    check_queue_name(call, body.queue)
+    if body.to is not None:
+        check_queue(body.to, store_of(call.node()).queues, call.context.settings.name_bytes_max, "to")
+    if body.to == body.queue:
+        raise bad_request("The field `to` must differ from `queue`.")
+    command = commands.Move(body.queue, body.to or "", body.per_second or 0, call.context.environment.wall_ms())
     return to_answer(await call.replicate(command), MoveBegun, UnderWay)
 
 
-@queue.answers("queue.moves", get("/queue/moves"), refuses=READ, example={"queue": "letters"})
-async def moves(call: Call[QueueMachine], body: bodies.MovesQuery) -> Moves:
+@queue.answers("queue.moves", get("/queue/moves"), names=fields("queue"), refuses=READ, example={"queue": "letters"})
+async def moves(call: Call[QueueMachine], body: MovesQuery) -> Moves:
     """List the recent moves from a queue, with their progress."""
     check_queue_name(call, body.queue)
     machine = await call.linearizable()
@@ -44,14 +75,20 @@ async def moves(call: Call[QueueMachine], body: bodies.MovesQuery) -> Moves:
 
 
 @queue.answers(
-    "queue.cancel_move", post("/queue/cancel_move"), refuses=WRITE, right="admin", example={"move_id": "3"}
+    "queue.cancel_move",
+    post("/queue/cancel_move"),
+    names=Names(check=lambda call, body: check_move(call, message_id_of(body.move_id))),
+    refuses=WRITE,
+    right="admin",
+    example={"move_id": "3"},
 )
-async def cancel_move(call: Call[QueueMachine], body: bodies.CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
+async def cancel_move(call: Call[QueueMachine], body: CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
     """Cancel a move.
 
     Messages that were already moved stay in the target queue.
     """
-    return to_answer(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
+    command = commands.CancelMove(message_id_of(body.move_id))
+    return to_answer(await call.replicate(command), MoveCancelled, NotRunning)
 
 
 def _shown(store: QueueStore, known: MoveRecord) -> Move:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import FIFO_SINCE
 
 from .capacity import Capacity
 from .commands import More, NewFields
@@ -23,7 +24,6 @@ PLAIN: More = ("", "", False, b"")
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
 #: messages of its message group.
 FIFO = ".fifo"
-FIFO_SINCE = 8
 
 
 class NewMessages:

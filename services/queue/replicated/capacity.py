@@ -16,14 +16,13 @@ from operator import attrgetter
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
+from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, HASHED_IDS_SINCE
 
 from .commands import ReportDisk
 from .dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 from .events import DISK_TOPIC
 from .limits import (
     BYTES_DEFAULT,
-    DISK_LIMIT_SINCE,
-    HASHED_IDS_SINCE,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,

@@ -1,9 +1,4 @@
-"""Log commands of the queue service. They are pure data; the module `machine` applies them.
-
-A command is stored on disk as its name (`OP`) and its fields in order. So never reuse a name, and add a field only at
-the end and with a default. Also list that default in the class attribute `ADDED`. Otherwise the new field changes the
-hash of a request, and a retry after an upgrade looks like another request with the same `Idempotency-Key`. The class
-attributes `SINCE` and `FIELDS_SINCE` give the version of the log format that introduced a command or a field.
+"""Log commands of the queue service, by the rules of `Command`. The module `machine` applies them.
 
 Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.
@@ -11,7 +6,9 @@ never parsed. A receipt identifies one delivery of a message; None means the cur
 
 from typing import Any, ClassVar
 
-from mufakat_server.services.base.replicated.command import Command, CommandResult
+from mufakat_server.common.wire import Packed
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
+from mufakat_server.services.base.replicated.subjects import numbered, public
 
 from .results import (
     AckBatchResult,
@@ -35,7 +32,8 @@ NewFields = tuple[str, bytes, int, int, int]
 class Enqueue(Command[EnqueueResult], frozen=True):
     """Enqueues one message. Creates the queue if necessary."""
 
-    OP: ClassVar[str] = "enq"
+    OP = "enq"
+    DESCRIPTION = Description("queue.enq", "queue")
     ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": "", "until_done": False, "headers": b"", "date_ms": 0}
     FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 7) | {"date_ms": 8}
     queue: str
@@ -58,7 +56,8 @@ class Enqueue(Command[EnqueueResult], frozen=True):
 class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
     """Enqueues several messages atomically."""
 
-    OP: ClassVar[str] = "enq_batch"
+    OP = "enq_batch"
+    DESCRIPTION = Description("queue.enq_batch", "messages")
     ADDED: ClassVar[dict[str, Any]] = {"more": (), "begins": True, "dates_ms": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"more": 7, "begins": 7, "dates_ms": 8}
     messages: tuple[NewFields, ...]
@@ -76,8 +75,9 @@ class ReachDate(Command[CommandResult], frozen=True):
     The state machine does not remember this time, so a wrong clock cannot make later messages ready too early.
     """
 
-    OP: ClassVar[str] = "reach_date"
-    SINCE: ClassVar[int] = 8
+    OP = "reach_date"
+    DESCRIPTION = Description("queue.release_due_messages")
+    SINCE = 8
     #: Unix time in milliseconds.
     wall_ms: int
 
@@ -85,8 +85,9 @@ class ReachDate(Command[CommandResult], frozen=True):
 class ReportDisk(Command[CommandResult], frozen=True):
     """Tells all nodes whether a node is short of disk space (`local.disk_guard`). It changes no replicated state."""
 
-    OP: ClassVar[str] = "report_disk"
-    SINCE: ClassVar[int] = 14
+    OP = "report_disk"
+    DESCRIPTION = Description("queue.report_disk", "node", public)
+    SINCE = 14
     #: Empty if the proposer only wants to wait for the earlier entries.
     node: str
     is_short: bool
@@ -95,7 +96,8 @@ class ReportDisk(Command[CommandResult], frozen=True):
 class Dequeue(Command[DequeueResult], frozen=True):
     """Delivers up to `max` messages. Each stays hidden until an ack, a nack or the end of `visibility_ms`."""
 
-    OP: ClassVar[str] = "deq"
+    OP = "deq"
+    DESCRIPTION = Description("queue.deq", "queue")
     ADDED: ClassVar[dict[str, Any]] = {"consumer": "", "node": "", "several": False, "wall_ms": 0}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"consumer": 3, "node": 3, "several": 7, "wall_ms": 7}
     queue: str
@@ -116,14 +118,16 @@ class Dequeue(Command[DequeueResult], frozen=True):
 class Receive(Dequeue, frozen=True):
     """A `Dequeue` with the rules of Amazon SQS; see the module `dequeuing`."""
 
-    OP: ClassVar[str] = "receive"
-    SINCE: ClassVar[int] = 8
+    OP = "receive"
+    DESCRIPTION = Description("queue.receive", "queue")
+    SINCE = 8
 
 
 class Pop(Command[DequeueResult], frozen=True):
     """Delivers one message and acknowledges it in the same step."""
 
-    OP: ClassVar[str] = "pop"
+    OP = "pop"
+    DESCRIPTION = Description("queue.pop", "queue")
     queue: str
     #: See `Dequeue.waits`.
     waits: bool = False
@@ -132,7 +136,8 @@ class Pop(Command[DequeueResult], frozen=True):
 class Ack(Command[CommandResult], frozen=True):
     """Acknowledges a message, which removes it."""
 
-    OP: ClassVar[str] = "ack"
+    OP = "ack"
+    DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
     msg_id: int
     receipt: str | None = None
 
@@ -140,7 +145,8 @@ class Ack(Command[CommandResult], frozen=True):
 class AckBatch(Command[AckBatchResult], frozen=True):
     """Acknowledges several messages. Each succeeds or fails separately."""
 
-    OP: ClassVar[str] = "ack_batch"
+    OP = "ack_batch"
+    DESCRIPTION = Description("queue.ack_batch", "messages", numbered("message"))
     #: Pairs of `(msg_id, receipt)`.
     messages: tuple[tuple[int, str | None], ...]
 
@@ -148,8 +154,9 @@ class AckBatch(Command[AckBatchResult], frozen=True):
 class AckThen(Command[EnqueueBatchResult], frozen=True):
     """Acknowledges a message and enqueues follow-up messages atomically."""
 
-    OP: ClassVar[str] = "ack_then"
-    SINCE: ClassVar[int] = 7
+    OP = "ack_then"
+    DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
+    SINCE = 7
     ADDED: ClassVar[dict[str, Any]] = {"dates_ms": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"dates_ms": 8}
     msg_id: int
@@ -163,7 +170,8 @@ class AckThen(Command[EnqueueBatchResult], frozen=True):
 class Nack(Command[NackResult], frozen=True):
     """Requeues a message at the front after `delay_ms`. If that is 0, the queue's retry backoff sets the delay."""
 
-    OP: ClassVar[str] = "nack"
+    OP = "nack"
+    DESCRIPTION = Description("queue.nack", "msg_id", numbered("message"))
     ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"reason": 7}
     msg_id: int
@@ -178,8 +186,9 @@ class Nack(Command[NackResult], frozen=True):
 class GiveBack(Command[CommandResult], frozen=True):
     """Requeues the messages of disconnected consumers. With `seen`, the deliveries count towards `max_deliveries`."""
 
-    OP: ClassVar[str] = "give_back"
-    SINCE: ClassVar[int] = 1
+    OP = "give_back"
+    DESCRIPTION = Description("queue.give_back", "deliveries", numbered("message"))
+    SINCE = 1
     ADDED: ClassVar[dict[str, Any]] = {"seen": False, "due_ms": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"seen": 2, "due_ms": 4}
     #: Pairs of `(msg_id, receipt)`.
@@ -193,7 +202,8 @@ class GiveBack(Command[CommandResult], frozen=True):
 class Extend(Command[ExtendResult], frozen=True):
     """Keeps a message in flight until `visibility_ms` from now."""
 
-    OP: ClassVar[str] = "extend"
+    OP = "extend"
+    DESCRIPTION = Description("queue.extend", "msg_id", numbered("message"))
     ADDED: ClassVar[dict[str, Any]] = {"last_attempt": None}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"last_attempt": 9}
     msg_id: int
@@ -206,7 +216,8 @@ class Extend(Command[ExtendResult], frozen=True):
 class Reject(Command[CommandResult], frozen=True):
     """Turns an in-flight message into a dead letter immediately."""
 
-    OP: ClassVar[str] = "reject"
+    OP = "reject"
+    DESCRIPTION = Description("queue.reject", "msg_id", numbered("message"))
     ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"reason": 7}
     msg_id: int
@@ -217,15 +228,17 @@ class Reject(Command[CommandResult], frozen=True):
 class Cancel(Command[CancelResult], frozen=True):
     """Cancels messages. A message in flight is removed when its delivery ends."""
 
-    OP: ClassVar[str] = "cancel"
-    SINCE: ClassVar[int] = 7
+    OP = "cancel"
+    DESCRIPTION = Description("queue.cancel", "msg_ids", numbered("message"))
+    SINCE = 7
     msg_ids: tuple[int, ...]
 
 
 class Configure(Command[CommandResult], frozen=True):
     """Changes the settings of a queue, and creates the queue if necessary. None leaves a setting unchanged."""
 
-    OP: ClassVar[str] = "config"
+    OP = "config"
+    DESCRIPTION = Description("queue.config", "queue")
     FIELDS_SINCE: ClassVar[dict[str, int]] = {
         "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1,
         "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7, "dedup_window_ms": 7,
@@ -260,8 +273,9 @@ class ChangeDelay(Command[SweepResult], frozen=True):
     One log entry checks a limited number of messages, so a large queue needs several entries.
     """
 
-    OP: ClassVar[str] = "change_delay"
-    SINCE: ClassVar[int] = 8
+    OP = "change_delay"
+    DESCRIPTION = Description("queue.change_delay", "queue")
+    SINCE = 8
     queue: str
     old_ms: int
     new_ms: int
@@ -273,7 +287,8 @@ class ChangeDelay(Command[SweepResult], frozen=True):
 class Redrive(Command[SweepResult], frozen=True):
     """Requeues a limited number of dead letters as if they were new messages."""
 
-    OP: ClassVar[str] = "redrive"
+    OP = "redrive"
+    DESCRIPTION = Description("queue.redrive", "queue")
     ADDED: ClassVar[dict[str, Any]] = {"ids": (), "after_id": 0}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"ids": 3, "after_id": 9}
     queue: str
@@ -288,8 +303,9 @@ class Redrive(Command[SweepResult], frozen=True):
 class Purge(Command[SweepResult], frozen=True):
     """Removes a limited number of messages in the given states from a queue."""
 
-    OP: ClassVar[str] = "purge"
-    SINCE: ClassVar[int] = 1
+    OP = "purge"
+    DESCRIPTION = Description("queue.purge", "queue")
+    SINCE = 1
     queue: str
     #: Message states, such as ready or delayed, as values of the enum `State`.
     states: tuple[int, ...]
@@ -305,11 +321,19 @@ class Delete(Command[SweepResult], frozen=True):
     As the step of a sweep with a scope, the first entry deletes the queue (see `sweeps.scope`).
     """
 
-    OP: ClassVar[str] = "delete"
-    SINCE: ClassVar[int] = 1
+    OP = "delete"
+    DESCRIPTION = Description("queue.delete", "queue")
+    SINCE = 1
     queue: str
     #: Delete the queue even if it has messages in flight.
     force: bool = False
     #: See `Purge`.
     before_id: int = 0
     after_id: int = 0
+
+    @classmethod
+    def description_of(cls, fields: Packed) -> Description | None:
+        """The cache has the same `OP`, and a copied folder does not tell its group. The second field does: it is a
+        version or nil for a key, and an optional flag for a queue."""
+        is_queue = fields.length() == 1 or isinstance(cls.field_in(fields, "force").scalar(), bool)
+        return cls.DESCRIPTION if is_queue else None

@@ -13,6 +13,7 @@
 from collections import deque
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import RUNNING_SINCE
 
 from . import life_cycle
 from .capacity import Capacity, too_many_in_flight
@@ -22,9 +23,6 @@ from .messages import IN_FLIGHT, READY, SUSPECT_UNANSWERED, Consumer, Message
 from .results import DeliveryResult, DequeueResult
 from .state import Queue
 from .store import QueueStore
-
-#: From this log version on, a queue records when each of its deliveries started.
-RUNNING_SINCE = 11
 
 
 class Dequeuer:

@@ -7,6 +7,13 @@ log entries. The `*_SINCE` constants keep the old behavior for entries of older 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.versions import (
+    AGES_SINCE,
+    ARRIVAL_SINCE,
+    FAILURES_SINCE,
+    REQUEUE_SINCE,
+    UNANSWERED_SINCE,
+)
 
 from . import leftovers
 from .messages import (
@@ -23,15 +30,8 @@ from .messages import (
 )
 from .results import RequeuedState
 from .state import Queue
-from .store import AGES_SINCE, REQUEUE_SINCE, QueueStore
+from .store import QueueStore
 
-#: From this log version on, a dead letter records its last failure.
-FAILURES_SINCE = 7
-#: From this log version on, deliveries that end by a timeout or disconnect are counted in `Details.unanswered`.
-UNANSWERED_SINCE = 8
-#: From this log version on, changing the TTL of a `dead_letter_queue` also affects the messages that are already in
-#: it. In older versions, a message gets a fixed TTL when it arrives.
-ARRIVAL_SINCE = 8
 #: The reason in a dead letter whose last attempt timed out. Snapshots store it.
 LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last attempt"
 

@@ -6,7 +6,7 @@ per-queue settings of `/queue/config`.
 """
 
 from mufakat_server.services.base.replicated.limits import Limit
-from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE, HASHED_IDS_SINCE
 
 # Limits of the Raft group
 
@@ -24,12 +24,6 @@ LABEL_OVERHEAD_BYTES = 200
 #: A payload of at least this size is *large*. From `PAYLOAD_FILES_SINCE` on, a node keeps such payloads on disk.
 #: Snapshots and limits depend on this number, so it must never change.
 LARGE_PAYLOAD_BYTES = 512
-
-#: From this log version on, the ids in a deduplication window are stored as hashes.
-HASHED_IDS_SINCE = 9
-#: From this log version on, memory and disk have separate limits, an unset `max_bytes` follows the disk limit, and
-#: nearly empty queues have a reserve.
-DISK_LIMIT_SINCE = PAYLOAD_FILES_SINCE
 
 #: Sends to nearly empty queues may exceed each limit for all messages by its *reserve*. The reserve is the limit
 #: divided by `RESERVE_DIVISOR`, within these bounds. The lower bound has room for the largest request.

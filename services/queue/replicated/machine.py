@@ -20,7 +20,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.chunks import Record
 from mufakat_server.services.base.replicated.command import Command, CommandResult
 from mufakat_server.services.base.replicated.limits import Limits
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, PAYLOAD_FILES_SINCE
+from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE, DISK_LIMIT_SINCE, PAYLOAD_FILES_SINCE
 
 from ..moves.apply import cancel_move, move, move_on
 from ..moves.commands import CancelMove, Move, MoveOn
@@ -33,7 +33,6 @@ from .arrivals import PLAIN, NewMessages
 from .capacity import Capacity, report_disk, total_usage
 from .dequeuing import Dequeuer, with_content, without_content
 from .limits import (
-    DISK_LIMIT_SINCE,
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
     DUE_PER_ENTRY_MAX,
@@ -70,13 +69,6 @@ SHORT = frozenset((
 class QueueMachine:
     """Applies commands to all queues. The module `results` describes what they return."""
 
-    COMMANDS: tuple[type[Command], ...] = (
-        commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
-        commands.AckThen, commands.Nack, commands.GiveBack, commands.Extend, commands.Reject, commands.Cancel,
-        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, commands.Receive, Schedule, Unschedule,
-        Fire, Move, MoveOn, CancelMove, StartSweep, ContinueSweep, commands.ChangeDelay, commands.ReachDate,
-        commands.ReportDisk,
-    )  # fmt: skip
     CAPACITY = Capacity
 
     def __init__(self) -> None:
@@ -118,6 +110,9 @@ class QueueMachine:
             StartSweep.handled_by(lambda context, command: start_sweep(store, context, command)),
             ContinueSweep.handled_by(lambda context, command: continue_sweep(store, context, command)),
         ))  # fmt: skip
+
+    def command_types(self) -> Iterable[type[Command]]:
+        return self._handlers
 
     def apply(self, context: ApplyContext, command: Command) -> CommandResult:
         """Processes the deadlines that are due, and then applies one committed command."""

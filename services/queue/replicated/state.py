@@ -17,6 +17,7 @@ import msgspec
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.limits import text_bytes
+from mufakat_server.services.base.replicated.versions import DISK_LIMIT_SINCE
 
 from ..moves.scope import MoveScope
 from .dedup import DedupIds
@@ -29,7 +30,6 @@ from .limits import (
     DEAD_TTL_MS_DEFAULT,
     DEDUP_WINDOW_MS_DEFAULT,
     DELIVERIES_MAX_DEFAULT,
-    DISK_LIMIT_SINCE,
     LABEL_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     MESSAGES_DEFAULT,

@@ -17,7 +17,12 @@ import msgspec
 
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import (
+    AGES_SINCE,
+    BOUNDED_SINCE,
+    HASHED_IDS_SINCE,
+    REQUEUE_SINCE,
+)
 
 from ..moves.state import Moves
 from ..schedules.state import Schedules
@@ -26,7 +31,7 @@ from ..sweeps.state import Sweeps
 from .commands import NewFields
 from .deadlines import DeadlineCalendar
 from .events import ReadyEvent
-from .limits import DUE_PER_ENTRY_MAX, HASHED_IDS_SINCE, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
+from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from .message_table import MessageTable
 from .messages import (
     DATED_MS,
@@ -42,12 +47,6 @@ from .messages import (
 )
 from .popped import PoppedPayloads
 from .state import Queue, QueueSettings, labels_bytes
-
-#: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
-REQUEUE_SINCE = 8
-#: From this log version on, `message_ttl` and the waiting time exclude the initial delay, and `dead_ttl` counts from
-#: the failure. In older versions, all three count from the enqueue.
-AGES_SINCE = 9
 
 
 class QueueStore:

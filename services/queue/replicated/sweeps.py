@@ -11,7 +11,7 @@ from itertools import islice, takewhile
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.base.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.base.replicated.versions import AGES_SINCE, BOUNDED_SINCE, LIMITED_REDRIVE_SINCE
 
 from ..sweeps.scope import NO_SCOPE
 from . import leftovers
@@ -20,13 +20,10 @@ from .limits import SCANNED_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_
 from .messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from .results import SweepResult
 from .state import Queue, QueueCounters, QueueSettings
-from .store import AGES_SINCE, QueueStore
+from .store import QueueStore
 
 #: Scanning this many messages counts as one unit of work. After enough units, the node lets other tasks run.
 SCANNED_PER_WORK = 8
-
-#: From this log version on, a redrive respects the limits of the queue, and requeues each dead letter at most once.
-LIMITED_REDRIVE_SINCE = 9
 
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 

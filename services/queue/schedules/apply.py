@@ -11,18 +11,15 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import SKIPPED_RUNS_SINCE
 
 from ..replicated.arrivals import details_of, first_with
 from ..replicated.capacity import Capacity, quota
 from ..replicated.messages import new_message
 from ..replicated.results import ErrorResult
 from ..replicated.store import QueueStore
-from .commands import Fire, Firing, Schedule, Unschedule
-from .results import ScheduleResult, UnscheduleResult
+from .commands import Fire, Firing, Schedule, ScheduleResult, Unschedule, UnscheduleResult
 from .state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
-
-#: From this log version on, a queue counts the skipped runs of its schedules.
-SKIPPED_RUNS_SINCE = 11
 
 
 def schedule(store: QueueStore, command: Schedule) -> ScheduleResult:

@@ -1,24 +1,33 @@
 """Log commands for schedules, which enqueue a message at each *due time*.
 
 The state machine has no wall clock and does not evaluate time zones or cron expressions. So the proposing node
-computes all due times, as Unix time in milliseconds. The rules in `services.queue.replicated.commands` apply here.
+computes all due times, as Unix time in milliseconds. The rules of `Command` apply here.
 """
 
 from typing import Any, ClassVar, Literal, NamedTuple
 
-from mufakat_server.services.base.replicated.command import Command, CommandResult
-
-from .results import ScheduleResult, UnscheduleResult
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 
 #: Due times can be missed, for example during an outage. This selects which of them still produce a message.
 Missed = Literal["none", "last", "all"]
 
 
+class ScheduleResult(CommandResult, total=False):
+    #: The next due time, as Unix time in milliseconds. 0 means never.
+    next_ms: int
+
+
+class UnscheduleResult(CommandResult, total=False):
+    #: False if the schedule did not exist.
+    deleted: bool
+
+
 class Schedule(Command[ScheduleResult], frozen=True):
     """Creates a schedule, or replaces the schedule with the same name."""
 
-    OP: ClassVar[str] = "schedule"
-    SINCE: ClassVar[int] = 7
+    OP = "schedule"
+    DESCRIPTION = Description("queue.schedule", "name")
+    SINCE = 7
     ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": ""}
     FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 9)
     name: str
@@ -44,8 +53,9 @@ class Schedule(Command[ScheduleResult], frozen=True):
 class Unschedule(Command[UnscheduleResult], frozen=True):
     """Deletes a schedule. Messages that it has already enqueued remain."""
 
-    OP: ClassVar[str] = "unschedule"
-    SINCE: ClassVar[int] = 7
+    OP = "unschedule"
+    DESCRIPTION = Description("queue.unschedule", "name")
+    SINCE = 7
     name: str
 
 
@@ -68,8 +78,9 @@ class Firing(NamedTuple):
 class Fire(Command[CommandResult], frozen=True):
     """Enqueues the messages of the schedules that are due."""
 
-    OP: ClassVar[str] = "fire"
-    SINCE: ClassVar[int] = 7
+    OP = "fire"
+    DESCRIPTION = Description("queue.run_schedule", "firings")
+    SINCE = 7
     ADDED: ClassVar[dict[str, Any]] = {"headers": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"headers": 11}
     #: After decoding, each item is a plain sequence with the fields of a `Firing`.

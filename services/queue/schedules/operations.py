@@ -8,9 +8,9 @@ from mufakat_server.common.settings.tokens import narrowed
 from mufakat_server.services.base.api.answers import NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import get, post
+from mufakat_server.services.base.api.operation import NO_NAMES, Operations, fields, get, post
 
-from ..operations import queue as queue
+from .. import GROUP
 from ..replicated.limits import DELIVERY_BYTES_MAX
 from ..replicated.machine import QueueMachine
 from . import bodies
@@ -21,8 +21,12 @@ from .state import Scheduled as ScheduleState
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 
+queue = Operations(GROUP)
 
-@queue.answers("queue.schedule", post("/queue/schedule"), refuses=WRITE, example=_WEEKLY)
+
+@queue.answers(
+    "queue.schedule", post("/queue/schedule"), names=fields("name", "queue"), refuses=WRITE, example=_WEEKLY
+)
 async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Scheduled | NotKept:
     """Enqueue a message on a schedule.
 
@@ -43,7 +47,7 @@ async def schedule(call: Call[QueueMachine], body: bodies.ScheduleBody) -> Sched
 
 
 @queue.answers(
-    "queue.unschedule", post("/queue/unschedule"), refuses=WRITE, example={"name": "report"}
+    "queue.unschedule", post("/queue/unschedule"), names=fields("name"), refuses=WRITE, example={"name": "report"}
 )
 async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
     """Delete a schedule.
@@ -54,7 +58,7 @@ async def unschedule(call: Call[QueueMachine], body: bodies.UnscheduleBody) -> U
     return done_of(await call.replicate(Unschedule(body.name)), Unscheduled)
 
 
-@queue.answers("queue.schedules", get("/queue/schedules"), refuses=READ, example={"prefix": "report"})
+@queue.answers("queue.schedules", get("/queue/schedules"), names=NO_NAMES, refuses=READ, example={"prefix": "report"})
 async def schedules(call: Call[QueueMachine], body: bodies.SchedulesQuery) -> Schedules:
     """List the schedules by name, with their next and last due times."""
     machine = await call.linearizable()

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
+from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
 from ..replicated import delays, leftovers, sweeps
 from ..replicated.capacity import quota
@@ -14,7 +15,6 @@ from ..replicated.results import SweepResult
 from ..replicated.state import Queue
 from ..replicated.store import QueueStore
 from .commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after, step_of
-from .scope import SWEEP_SCOPE_SINCE
 from .state import SWEEPS_MAX, SweepRecord
 
 

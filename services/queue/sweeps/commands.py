@@ -1,11 +1,12 @@
-"""Log commands that run a sweep to its end. The format rules in `services.queue.replicated.commands` apply."""
+"""Log commands that run a sweep to its end. The rules of `Command` apply."""
 
-from typing import Any, ClassVar, Literal
+from typing import Any, Literal
 
 from msgspec import convert
 from msgspec.structs import replace
 
-from mufakat_server.services.base.replicated.command import Command, CommandResult
+from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
+from mufakat_server.services.base.replicated.subjects import numbered
 
 from ..replicated.commands import ChangeDelay, Delete, Purge, Redrive
 from ..replicated.results import SweepResult
@@ -24,8 +25,10 @@ _BY_OP = {each.OP: each for each in COUNTED}
 class StartSweep(Command[SweepResult], frozen=True):
     """Runs the first step of a sweep. If more steps are needed, records the sweep and returns its `sweep_id`."""
 
-    OP: ClassVar[str] = "start_sweep"
-    SINCE: ClassVar[int] = 9
+    OP = "start_sweep"
+    # The log shows the description of the first step instead.
+    DESCRIPTION = Description("queue.sweep")
+    SINCE = 9
     #: The `OP` and the fields of the first step.
     op: str
     fields: tuple[Any, ...]
@@ -34,8 +37,9 @@ class StartSweep(Command[SweepResult], frozen=True):
 class ContinueSweep(Command[CommandResult], frozen=True):
     """Runs the next step of a recorded sweep, unless it has ended. Any node can propose this at any time."""
 
-    OP: ClassVar[str] = "continue_sweep"
-    SINCE: ClassVar[int] = 9
+    OP = "continue_sweep"
+    DESCRIPTION = Description("queue.continue", "sweep_id", numbered("sweep"))
+    SINCE = 9
     sweep_id: int
 
 

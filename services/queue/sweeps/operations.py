@@ -9,11 +9,10 @@ from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.services.base.api.answers import NotKept, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
-from mufakat_server.services.base.api.operation import get, post
+from mufakat_server.services.base.api.operation import Operations, fields, get, post
 
-from .. import bodies
+from .. import GROUP, bodies
 from ..local.consuming import store_of
-from ..moves.operations import queue as queue
 from ..operations import check_queue_name
 from ..replicated import commands
 from ..replicated.machine import QueueMachine
@@ -31,13 +30,22 @@ FULL_PAUSE_S = 0.25
 
 logger = get_logger("services.queue")
 
+queue = Operations(GROUP)
+
 
 class RedriveResult(SweepResult):
     #: Number of dead letters that remain.
     dead: int
 
 
-@queue.answers("queue.redrive", post("/queue/redrive"), refuses=WRITE, right="admin", example={"queue": "jobs"})
+@queue.answers(
+    "queue.redrive",
+    post("/queue/redrive"),
+    names=fields("queue"),
+    refuses=WRITE,
+    right="admin",
+    example={"queue": "jobs"},
+)
 async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved | NotKept:
     """Requeue all dead letters of a queue, or only those in `msg_ids`.
 
@@ -57,7 +65,12 @@ async def redrive(call: Call[QueueMachine], body: bodies.RedriveBody) -> Moved |
 
 
 @queue.answers(
-    "queue.purge", post("/queue/purge"), refuses=WRITE, right="admin", example={"queue": "jobs", "state": "dead"}
+    "queue.purge",
+    post("/queue/purge"),
+    names=fields("queue"),
+    refuses=WRITE,
+    right="admin",
+    example={"queue": "jobs", "state": "dead"},
 )
 async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | NotKept:
     """Remove all ready, delayed and dead messages, or the messages in one state.
@@ -70,7 +83,14 @@ async def purge(call: Call[QueueMachine], body: bodies.PurgeBody) -> Purged | No
     return done_of(result, Purged)
 
 
-@queue.answers("queue.delete", post("/queue/delete"), refuses=WRITE, right="admin", example={"queue": "jobs"})
+@queue.answers(
+    "queue.delete",
+    post("/queue/delete"),
+    names=fields("queue"),
+    refuses=WRITE,
+    right="admin",
+    example={"queue": "jobs"},
+)
 async def delete(call: Call[QueueMachine], body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
     """Delete a queue with its messages, settings and counters.
 
@@ -100,7 +120,7 @@ async def _schedules_of(call: Call[QueueMachine], name: str) -> list[str]:
     return found[:LISTED_MAX]
 
 
-@queue.answers("queue.sweeps", get("/queue/sweeps"), refuses=READ, example={"queue": "jobs"})
+@queue.answers("queue.sweeps", get("/queue/sweeps"), names=fields("queue"), refuses=READ, example={"queue": "jobs"})
 async def sweeps(call: Call[QueueMachine], body: bodies.SweepsQuery) -> SweepList:
     """Show the progress of the large redrives, purges and deletes of a queue."""
     check_queue_name(call, body.queue)

@@ -18,13 +18,13 @@ from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.replicated.command import ResultT
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
+from mufakat_server.services.base.replicated.versions import SWEEP_SCOPE_SINCE
 
 from ..local.consuming import store_of
 from ..replicated.commands import Delete, Purge, Redrive
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SweepResult
 from .commands import COUNTED, ContinueSweep, CountField, StartSweep, SweepStep, step_after
-from .scope import SWEEP_SCOPE_SINCE
 from .state import SweepRecord
 
 #: How long a request retries one step, which covers an election, and the pause between the attempts.

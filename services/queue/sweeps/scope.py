@@ -15,10 +15,6 @@ from ..replicated.commands import Delete, Purge
 from ..replicated.messages import Message
 from .commands import SweepStep
 
-#: From this log version on, a sweep has a scope. In older versions, a sweep affects every id below its `before_id`,
-#: and the last step of a delete removes the queue or resets its settings.
-SWEEP_SCOPE_SINCE = 10
-
 
 class SweepScope(Struct, frozen=True):
     """The highest `before_id` of a queue's running sweeps, or 0. Snapshots omit it, because the sweeps imply it."""

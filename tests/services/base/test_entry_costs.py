@@ -28,7 +28,7 @@ def test_ten_follow_up_entries_are_bounded_too(case):
 
 def test_each_command_has_a_case():
     """A new command needs a case in `bench.costs.entries`."""
-    commands = {command for service in SERVICES.values() for command in service.machine().COMMANDS}
+    commands = {command for service in SERVICES.values() for command in service.machine().command_types()}
 
     assert {command.OP for command in commands} == {command.OP for case in CASES for command in case.of}
     # These commands do the same amount of work in any state.

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from mufakat_server.services.base.replicated.envelope import BATCH_SINCE, encode_command, join_commands, propose
-from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.base.replicated.envelope import encode_command, join_commands, propose
+from mufakat_server.services.base.replicated.versions import BATCH_SINCE, RaiseVersion
 from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
 from tests.services.base.version_tools import Node

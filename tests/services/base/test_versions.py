@@ -1,6 +1,7 @@
 """Tests the log version of a group: how it is raised, which commands it allows, and how it stops an older node."""
 
-from inspect import signature
+import re
+from inspect import getsource, signature
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from mufakat_server.raft.storage import UnknownFormat
 from mufakat_server.services.base.api.errors import from_raft
 from mufakat_server.services.base.node.damaged import note_release
 from mufakat_server.services.base.node.exit_reasons import advice_for, describe
+from mufakat_server.services.base.replicated import versions
 from mufakat_server.services.base.replicated.envelope import encode_command, fingerprint, propose
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.machine import RAISED_TOPIC, ReplicatedMachine
@@ -257,7 +259,7 @@ def test_newer_commands_and_fields_declare_their_version(group, version):
         later = getattr(command, "FIELDS_SINCE", {})
         return " ".join(name for name in signature(command).parameters if later.get(name, 0) <= version)
 
-    commands = (*SERVICES[group].machine.COMMANDS, SetLimits, RaiseVersion)
+    commands = (*SERVICES[group].machine().command_types(), SetLimits, RaiseVersion)
     found = {command.OP: fields(command) for command in commands if getattr(command, "SINCE", 0) <= version}
 
     assert found == known_to(version, group)
@@ -265,10 +267,22 @@ def test_newer_commands_and_fields_declare_their_version(group, version):
 
 @pytest.mark.parametrize("group", SERVICES)
 def test_newer_fields_are_last_and_have_the_declared_defaults(group):
-    for command in SERVICES[group].machine.COMMANDS:
+    for command in SERVICES[group].machine().command_types():
         later = getattr(command, "FIELDS_SINCE", {})
         fields = signature(command).parameters
         names = list(fields)
 
         assert set(names[len(names) - len(later) :]) == set(later), command.OP
         assert {name: fields[name].default for name in later} == {name: command.ADDED[name] for name in later}
+
+
+def test_table_of_versions_lists_each_command_and_rule_under_its_version():
+    _, *parts = re.split(r"^# Version (\d+)\.", getsource(versions), flags=re.MULTILINE)
+    table = dict(zip(map(int, parts[::2]), parts[1::2], strict=True))
+
+    assert [*table] == [*range(KNOWN + 1)]
+    for version, text in table.items():
+        assert {*re.findall(r"^\w+_SINCE = (.*)", text, re.MULTILINE)} <= {str(version)}
+    for command in (each for service in SERVICES.values() for each in service.machine().command_types()):
+        for version in {getattr(command, "SINCE", 0), *vars(command).get("FIELDS_SINCE", {}).values()}:
+            assert version <= FIRST_VERSION or re.search(rf"`{command.__name__}\b", table[version]), command

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE
 from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
     ConditionalWrite,
@@ -13,7 +14,7 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.expiry_and_invalidation import INVALIDATED_TOPIC, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.cache.replicated.tables.fill_leases import INVALIDATED_MAX
-from mufakat_server.services.cache.replicated.tables.key_tags import ANNOUNCED_WRITES_SINCE, KEY_TAGS_SINCE, key_tag
+from mufakat_server.services.cache.replicated.tables.key_tags import key_tag
 from tests.services.cache.tools import Log, lines_of, observable
 
 TAGS, WRITES_SINCE = (key_tag("7"),), ANNOUNCED_WRITES_SINCE

@@ -11,10 +11,10 @@ from aiohttp import WSCloseCode, WSMsgType
 
 from mufakat_server.common.json import LEVELS_MAX, NestingCheck
 from mufakat_server.raft.errors import OutcomeUnknown, Reserved
-from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.base.replicated.versions import LARGE_REQUESTS_SINCE, RaiseVersion
 from mufakat_server.services.cache import writing
 from mufakat_server.services.cache.replicated.commands import Put
-from mufakat_server.services.cache.request_limits import LARGE_REQUESTS_SINCE, LimitsByVersion
+from mufakat_server.services.cache.request_limits import LimitsByVersion
 from mufakat_server.services.protocols.http.stream import intake
 from tests.helpers import eventually
 from tests.services.cluster import serving_cluster

@@ -9,7 +9,7 @@ from mufakat_server.common.structures import merge_sort
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.chunks import PART_BYTES, records_in
 from mufakat_server.services.base.replicated.envelope import encode_command
-from mufakat_server.services.base.replicated.versions import RaiseVersion
+from mufakat_server.services.base.replicated.versions import COLUMNS_SINCE, RaiseVersion
 from mufakat_server.services.cache.databases import escaped
 from mufakat_server.services.cache.replicated.commands import (
     KEEP_VALUE,
@@ -19,7 +19,6 @@ from mufakat_server.services.cache.replicated.commands import (
     Put,
     PutMany,
 )
-from mufakat_server.services.cache.replicated.line_rows import COLUMNS_SINCE
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.tables import checksum_order, chunked_dict
 from tests.services.cache import tools

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from mufakat_server.services.base.replicated.versions import COLUMNS_SINCE
 from mufakat_server.services.cache.replicated import expiry_and_invalidation
 from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
@@ -22,7 +23,6 @@ from mufakat_server.services.cache.replicated.commands import (
     PutMany,
     ReturnLeases,
 )
-from mufakat_server.services.cache.replicated.line_rows import COLUMNS_SINCE
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES, Log, copy, lines_of, observable
 

@@ -2,6 +2,7 @@
 
 import re
 import tracemalloc
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from random import Random
@@ -24,7 +25,6 @@ from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, CHAN
 from mufakat_server.services.lock.replicated import commands as lock
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.log.descriptions import DESCRIPTION_LENGTH_MAX, READ_BYTES_MAX, describe_entry
-from mufakat_server.services.operations.log.rules import RULES
 from mufakat_server.services.queue.moves import commands as moves
 from mufakat_server.services.queue.replicated import commands as queue
 from mufakat_server.services.queue.schedules import commands as schedules
@@ -32,6 +32,7 @@ from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSw
 from tests.released import NEWEST
 from tests.released.data.logs.recording import FOLDER, read
 
+COMMANDS = {RaiseVersion, SetLimits, *(each for it in SERVICES.values() for each in it.machine().command_types())}
 #: These stand in every field that must not be shown.
 S, B = "SECRET", b"SECRET"
 CHANGE = ("k", B, None, (S,), False)
@@ -127,19 +128,23 @@ def samples() -> list[bytes]:
 
 
 def test_every_command_has_a_rule_and_an_example():
-    commands = {RaiseVersion, SetLimits, *(each for it in SERVICES.values() for each in it.machine().COMMANDS)}
+    assert {type(command) for command, _ in EXAMPLES} == COMMANDS
+    for command in COMMANDS:
+        assert vars(command)["DESCRIPTION"].field in ("", *command.__struct_fields__), command
 
-    # A `StartSweep` is described by the rule of its first step.
-    assert {rule.command for rule in RULES} | {StartSweep} == commands
-    assert {type(command) for command, _ in EXAMPLES} == commands
+
+def test_no_further_op_is_shared_between_groups():
+    """An entry does not tell its group, so it could get the description of the other command."""
+    assert [op for op, count in Counter(each.OP for each in COMMANDS).items() if count > 1] == ["delete"]
 
 
 def test_a_title_is_an_operation_only_if_the_command_belongs_to_its_group():
-    operations = [(rule, OPERATIONS.by_name[rule.title]) for rule in RULES if rule.title in OPERATIONS.by_name]
+    titles = {each: each.DESCRIPTION.title for each in COMMANDS}
+    operations = [(each, OPERATIONS.by_name[title]) for each, title in titles.items() if title in OPERATIONS.by_name]
 
     assert len(operations) > 30
-    for rule, operation in operations:
-        assert not operation.group or f".{operation.group}." in rule.command.__module__, rule.title
+    for command, operation in operations:
+        assert not operation.group or f".{operation.group}." in command.__module__, command
 
 
 def test_each_command_is_described_by_its_title_and_its_subject():

@@ -13,7 +13,7 @@ from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.protocols.http.routes import FAST_PATH
 from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.operations import attach
+from mufakat_server.services.queue.service import attach
 from mufakat_server.services.server.web_app import application
 from tests.helpers import serving
 from tests.services.cluster import Replica, SharedLog

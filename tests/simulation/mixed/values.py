@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from mufakat_server.services.cache.replicated.tables.key_tags import ANNOUNCED_WRITES_SINCE, WRITES, key_tag
+from mufakat_server.services.base.replicated.versions import ANNOUNCED_WRITES_SINCE
+from mufakat_server.services.cache.replicated.tables.key_tags import WRITES, key_tag
 from tests.services.protocols.redis.tools import Refused
 from tests.simulation.client import NotDone, Unknown
 from tests.simulation.mixed.client import Command, MixedClient, is_expired_error, transaction

@@ -5,14 +5,12 @@ The Python library uses them for `cached(key="{id}")`, where several values depe
 
 from hashlib import sha256
 
-#: The log version from which key tags are invalidated. In older versions, they are ordinary tags.
-KEY_TAGS_SINCE = 9
 KEY_TAG_PREFIX = "mufakat:key:"
 #: A key tag contains a hash, because the prefix and a long key together would exceed the length of a name.
 HASH_DIGITS = 32
 #: A deletion of the key rejects a running fill that has announced the key tag. With this text before the tag, a write
 #: rejects it too, from the log version `ANNOUNCED_WRITES_SINCE` on. Without it, the fill itself may write the key.
-WRITES, ANNOUNCED_WRITES_SINCE = "writes:", 10
+WRITES = "writes:"
 
 
 def key_tag(key: str) -> str:

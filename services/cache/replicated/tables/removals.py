@@ -12,8 +12,6 @@ from zlib import crc32
 
 #: The table has two dicts (generations). When `_recent` has this many keys, it replaces `_older`.
 GENERATION_KEYS_MAX = 1024
-#: Removals are recorded only if the Raft log has at least this format version.
-REMOVALS_SINCE = 8
 #: Topic of the event for a key that one log entry both created and removed. No other event reports such a key.
 TRANSIENT_TOPIC = "cache.transient"
 

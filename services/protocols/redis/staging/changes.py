@@ -16,8 +16,9 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.versions import KEY_TAGS_SINCE, TIMES_SINCE
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH, TIMES_SINCE
+from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH, TIMED_HASH
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, SupersededLine
 from mufakat_server.services.cache.replicated.collection import Collection, Splice
@@ -30,7 +31,6 @@ from mufakat_server.services.cache.replicated.commands import (
     Message,
 )
 from mufakat_server.services.cache.replicated.store import LineStore
-from mufakat_server.services.cache.replicated.tables.key_tags import KEY_TAGS_SINCE
 from mufakat_server.services.cache.replicated.tables.scripts import FLUSH, digest_of
 from mufakat_server.services.cache.request_limits import limits_of
 

@@ -24,6 +24,7 @@ from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.hooks import ENDED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replica import replica_of
@@ -31,7 +32,7 @@ from mufakat_server.services.cache.replicated.tables.kept_replies import REPLIED
 
 from ..resp.replies import NO_ARRAY
 from .link import FRAME, RECEIPT, Uplink, unpack_receipt
-from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, ForwardedRequests, Reply, unpack_replies
+from .messages import SECTION_BYTES, CommandRequest, ForwardedRequests, Reply, unpack_replies
 from .optimistic import OptimisticWriter
 from .pending import OnDone, Pending
 from .receiver import Receiver

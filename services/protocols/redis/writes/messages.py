@@ -11,8 +11,6 @@ from mufakat_server.common.wire import known_unpacker, unpacker
 
 from ..resp.replies import NO_ARRAY, OK, Encoded, RedisError
 
-#: The leader runs the commands from this log version on.
-ONE_WRITER_SINCE = 9
 #: A larger request is sent in sections, because encoding or decoding it at once would block a node.
 SECTION_BYTES, WORD_OVERHEAD_BYTES = 128 << 10, 16
 #: A command that has stalled a leader this many times does not run again.

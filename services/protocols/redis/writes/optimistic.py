@@ -15,6 +15,7 @@ from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import DRAINING, ConditionalWrite, SetSubscriptions
 from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC, FailedEvent
@@ -29,7 +30,6 @@ from ..staging.long_runs import LongRun
 from ..views import Views
 from .batch import COMMANDS_MAX, Batch, Job, Verdict
 from .log_commands import conditional_write_of
-from .messages import ONE_WRITER_SINCE
 from .pending import Pending
 
 #: Maximum attempts: after conflicts, after conflicts of a long run, and after an unknown outcome.

@@ -23,6 +23,7 @@ from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
+from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import Edit, SettleLarge
 from mufakat_server.services.cache.replicated.results import WriteResult
@@ -35,7 +36,7 @@ from ..views import Views
 from .batch import COMMANDS_MAX, Batch, Job, Verdict
 from .log_commands import conditional_write_of
 from .long_write import LongWrite, Phase
-from .messages import ONE_WRITER_SINCE, SECTION_BYTES, CommandRequest, ForwardedRequests
+from .messages import SECTION_BYTES, CommandRequest, ForwardedRequests
 from .reservations import Reservations
 from .stalls import StallRecords
 from .unapplied import Appended, Origin, Unapplied

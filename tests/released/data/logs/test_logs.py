@@ -188,7 +188,7 @@ def test_replicas_agree_after_an_upgrade_to_the_current_version(release: str, gr
 @each_release
 def test_commands_are_encoded_and_fingerprinted_as_in_the_release(release: str, group: str) -> None:
     """Old nodes must be able to read new entries, and a retry after an upgrade must find its stored response."""
-    kinds = {kind.OP: kind for kind in (*SERVICES[group].machine().COMMANDS, SetLimits, RaiseVersion)}
+    kinds = {kind.OP: kind for kind in (*SERVICES[group].machine().command_types(), SetLimits, RaiseVersion)}
     fields = recording_of(release, group).fields
 
     assert fields == {op: list(kinds[op].__struct_fields__[: len(names)]) for op, names in fields.items()}

@@ -5,7 +5,8 @@ import asyncio
 import lzf
 import pytest
 
-from mufakat_server.services.cache.layouts import CONSUMER, STREAM, TIMES_SINCE, unpack_consumer
+from mufakat_server.services.base.replicated.versions import TIMES_SINCE
+from mufakat_server.services.cache.layouts import CONSUMER, STREAM, unpack_consumer
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.protocols.redis.rdb.payloads import decode, encode
 from mufakat_server.services.protocols.redis.rdb.primitives import length_bytes

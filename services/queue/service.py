@@ -1,0 +1,70 @@
+"""Assembles the queue service: its operations, its local parts on each node, and the tasks of its leader."""
+
+import asyncio
+from collections.abc import Collection, Iterable
+
+from mufakat_server.common.telemetry.metrics import Sample
+from mufakat_server.raft.hooks import ServiceHooks
+from mufakat_server.services.base.node.context import NodeContext
+from mufakat_server.services.base.replicated.replica import Replica
+
+from . import GROUP, operations
+from .local.admission import LargestQueues
+from .local.consuming import UndeliveredMessages, store_of
+from .local.dates import report_dates
+from .local.disk_guard import DiskGuard
+from .local.history import QueueHistory
+from .local.loading import PayloadLoader
+from .local.metrics import Deliveries, fullness, measure
+from .local.subscribing import AbandonedDeliveries
+from .local.waiting import WaitLists
+from .moves import operations as moves
+from .moves.runner import carry_out_moves
+from .replicated import queries
+from .replicated.machine import QueueMachine
+from .schedules import operations as schedules
+from .schedules.runner import run_schedules
+from .sweeps import operations as sweeps
+from .sweeps.runner import finish_sweeps
+
+#: In the order of the API reference.
+OPERATIONS = (*operations.queue, *schedules.queue, *moves.queue, *sweeps.queue)
+
+
+def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
+    """Creates the local queue state of a node and registers the queue metrics."""
+    wait_lists = context.parts[WaitLists] = WaitLists(node)
+    undelivered = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
+    abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
+    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
+    deliveries = context.parts[Deliveries] = Deliveries()
+    context.parts[PayloadLoader] = PayloadLoader(node, context.background)
+    context.parts[LargestQueues] = LargestQueues(context, node)
+    guard = context.parts[DiskGuard] = DiskGuard(context, node)
+    context.on_disk_space = guard.on_space
+    context.metrics.mufakat_queue_fullness_ratio.watch(lambda: fullness(node.machine))
+
+    def read(named: Collection[str]) -> Iterable[Sample]:
+        for queue, count in deliveries.rows(named):
+            yield context.metrics.mufakat_queue_delivered_total, (queue,), count
+        for sample in measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms()):
+            # This counter rises while a restarted node replays its log, which would look like new dead letters.
+            if sample[0] is not context.metrics.mufakat_queue_dead_lettered_total or node.is_current:
+                yield sample
+
+    def totals(seconds: float) -> tuple[int, int, int]:
+        found = queries.totals(store_of(node))
+        return found.ready, found.in_flight, found.dead_letters
+
+    context.metrics.watch(read)
+    context.history.watch(("queue.depth", "queue.in_flight", "queue.dead"), totals)
+    history = context.parts[QueueHistory] = QueueHistory(node)
+    context.history.follow(history.take_sample)
+    return ServiceHooks(count_waiting=lambda: wait_lists.waiting)
+
+
+async def run_leader_tasks(context: NodeContext, node: Replica[QueueMachine]) -> None:
+    """Runs on every node until it stops. The tasks are idle unless the node is the leader."""
+    await asyncio.gather(
+        run_schedules(context, node), carry_out_moves(context, node), finish_sweeps(node), report_dates(context, node)
+    )
