@@ -16,8 +16,7 @@ from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
 
-from .replicated.arrivals import PLAIN
-from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, More, Nack, NewFields, Purge
+from .replicated.commands import Ack, AckBatch, AckThen, Cancel, Enqueue, EnqueueBatch, Nack, Purge, rows_of
 from .replicated.limits import (
     BATCH_MAX,
     DELAY_MS_MAX,
@@ -271,40 +270,6 @@ def milliseconds(seconds: float | None) -> int:
     return ceil(seconds * 1000) if seconds else 0
 
 
-def times_of(request: NewMessage, wall_us: Callable[[], int], path: str = "") -> tuple[int, int]:
-    """Returns `(delay_ms, ttl_ms)`, each 0 if not set. A `not_before` date is converted to a delay from now.
-    Raises ApiError 400 if a TTL is set and is not longer than the delay."""
-    delay_ms, ttl_ms = milliseconds(request.delay), milliseconds(request.ttl)
-    if request.not_before is not None:
-        delay_ms = _delay_until(request.not_before, request.delay, wall_us() // 1000, path)
-    if ttl_ms and delay_ms >= ttl_ms:
-        delay = "delay" if request.not_before is None else "not_before"
-        raise bad_request(
-            f"The field `{path}ttl` must be longer than `{path}{delay}`: both count from the enqueue, so the "
-            "message would expire before its delivery."
-        )
-    return delay_ms, ttl_ms
-
-
-def more_of(request: NewMessage, name_bytes_max: int, path: str = "") -> More:
-    """Validates the optional fields of a message. Returns `(group, dedup_id, until_done, headers)`."""
-    if request.dedup is not None and request.dedup_id is None:
-        raise bad_request(f"The field `{path}dedup` requires a `dedup_id`.")
-    group, dedup_id = request.group, request.dedup_id
-    return (
-        "" if group is None else check_name(group, f"{path}group", name_bytes_max),
-        "" if dedup_id is None else check_name(dedup_id, f"{path}dedup_id", name_bytes_max),
-        dedup_id is not None and request.dedup != "window",
-        _headers_of(request.headers, path),
-    )
-
-
-def _headers_of(headers: dict[str, Raw] | None, path: str) -> bytes:
-    if not headers:
-        return b""
-    return plain_payload(Raw(msgspec.json.encode(headers)), f"{path}headers", HEADERS_BYTES_MAX)
-
-
 def _delay_until(moment: Moment, delay: float, now_ms: int, path: str) -> int:
     if delay:
         raise bad_request(f"The fields `{path}delay` and `{path}not_before` cannot be combined; give only one.")
@@ -327,36 +292,46 @@ def check_queue(name: str, queues: Container[str], name_bytes_max: int, field: s
         check_spelling(name, field)
 
 
-def enqueue_of(body: EnqBody, bounds: Bounds) -> Enqueue:
+def enqueue_of(body: EnqBody | PushBody, bounds: Bounds) -> Enqueue:
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
-    payload = keyed_payload(body.key, body.value, bounds.name_bytes_max, bounds.value_bytes_max)
-    return _enqueue_of(body, payload, bounds)
+    if isinstance(body, PushBody):
+        payload = plain_payload(body.payload, "payload", bounds.value_bytes_max)
+    else:
+        payload = keyed_payload(body.key, body.value, bounds.name_bytes_max, bounds.value_bytes_max)
+    return _message_of(body, body.queue, payload, bounds)
 
 
-def push_of(body: PushBody, bounds: Bounds) -> Enqueue:
-    check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
-    return _enqueue_of(body, plain_payload(body.payload, "payload", bounds.value_bytes_max), bounds)
-
-
-def _enqueue_of(body: EnqBody | PushBody, payload: bytes, bounds: Bounds) -> Enqueue:
-    delay_ms, ttl_ms = times_of(body, bounds.wall_us)
-    if body.group is None and body.dedup_id is None and body.dedup is None and body.headers is None:
-        return Enqueue(body.queue, payload, body.priority, delay_ms, ttl_ms)
-    more = more_of(body, bounds.name_bytes_max)
-    return Enqueue(body.queue, payload, body.priority, delay_ms, ttl_ms, *more)
+def _message_of(request: NewMessage, queue: str, payload: bytes, bounds: Bounds, path: str = "") -> Enqueue:
+    """Validates the remaining fields of a message. A `not_before` date is converted to a delay from now."""
+    delay_ms, ttl_ms = milliseconds(request.delay), milliseconds(request.ttl)
+    if request.not_before is not None:
+        delay_ms = _delay_until(request.not_before, request.delay, bounds.wall_us() // 1000, path)
+    if ttl_ms and delay_ms >= ttl_ms:
+        delay = "delay" if request.not_before is None else "not_before"
+        raise bad_request(
+            f"The field `{path}ttl` must be longer than `{path}{delay}`: both count from the enqueue, so the "
+            "message would expire before its delivery."
+        )
+    if request.dedup is not None and request.dedup_id is None:
+        raise bad_request(f"The field `{path}dedup` requires a `dedup_id`.")
+    group, dedup_id, until_done, headers = "", "", False, b""
+    if request.group is not None:
+        group = check_name(request.group, f"{path}group", bounds.name_bytes_max)
+    if request.dedup_id is not None:
+        dedup_id = check_name(request.dedup_id, f"{path}dedup_id", bounds.name_bytes_max)
+        until_done = request.dedup != "window"
+    if request.headers:
+        headers = plain_payload(Raw(msgspec.json.encode(request.headers)), f"{path}headers", HEADERS_BYTES_MAX)
+    return Enqueue(queue, payload, request.priority, delay_ms, ttl_ms, group, dedup_id, until_done, headers)
 
 
 def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
-    return EnqueueBatch(*_batch_of(body.messages, "messages", body.queue, bounds))
+    return EnqueueBatch(*rows_of(_messages_of(body.messages, "messages", body.queue, bounds)))
 
 
-def _batch_of(
-    items: list[EnqItem], field: str, queue_default: str, bounds: Bounds
-) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
-    """Returns the basic fields of each message, and the optional fields of each (empty if no message uses them)."""
-    messages: list[NewFields] = []
-    more: list[More] = []
+def _messages_of(items: list[EnqItem], field: str, queue_default: str, bounds: Bounds) -> list[Enqueue]:
+    messages = []
     for number, item in enumerate(items):
         path = f"{field}[{number}]"
         queue = queue_default
@@ -369,16 +344,15 @@ def _batch_of(
             payload = keyed_payload(item.key, item.value, bounds.name_bytes_max, bounds.value_bytes_max)
         else:
             payload = plain_payload(item.payload, "payload", bounds.value_bytes_max)
-        messages.append((queue, payload, item.priority, *times_of(item, bounds.wall_us, f"{path}.")))
-        more.append(more_of(item, bounds.name_bytes_max, f"{path}."))
-    return tuple(messages), tuple(more) if any(each != PLAIN for each in more) else ()
+        messages.append(_message_of(item, queue, payload, bounds, f"{path}."))
+    return messages
 
 
 def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
     done = ack_of(body)
     if isinstance(done, AckBatch) or body.then is None:
         raise bad_request("The field `then` requires a single `msg_id`.")
-    return AckThen(done.msg_id, done.receipt, *_batch_of(body.then, "then", QUEUE_DEFAULT, bounds))
+    return AckThen(done.msg_id, done.receipt, *rows_of(_messages_of(body.then, "then", QUEUE_DEFAULT, bounds)))
 
 
 def ack_of(body: AckBody) -> Ack | AckBatch:

@@ -4,9 +4,8 @@ An operation proposes a command or runs a query, and converts the result to a re
 `services.queue.local.consuming`.
 """
 
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any, TypeVar
 
 import msgspec
 from msgspec import UNSET, Raw
@@ -54,24 +53,20 @@ from .answers import (
     peeked_of,
 )
 from .config_bodies import ConfigBody, configure_of
-from .local.admission import check_space, replicate_send
 from .local.consuming import consume, consumer_args, store_of
-from .local.dates import replicate_dated
 from .local.loading import PayloadLoader, unreadable_error
-from .local.metrics import count_deliveries, count_enqueued
+from .local.metrics import count_deliveries
 from .local.retention import configure_audited, preview
+from .local.sending import send
 from .local.subscribing import DeliveryCommand, attach_delivery, subscribe, update_unacked
 from .ownership import messages_in
 from .replicated import commands, queries
 from .replicated.capacity import unset_max_bytes
 from .replicated.machine import QueueMachine
 from .replicated.query_results import PeekResult
-from .replicated.results import SendResult
 
 _ONE = {"msg_id": "17", "receipt": "4"}
 _DELIVERY = messages_in(lambda body: (body,))
-
-Done = TypeVar("Done")
 
 queue = Operations(GROUP)
 
@@ -88,8 +83,7 @@ queue = Operations(GROUP)
 )
 async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
-    command = bodies.enqueue_of(body, _bounds(call))
-    return await _enqueue(call, command, (body,), Enqueued)
+    return done_of(await send(call, bodies.enqueue_of(body, _bounds(call)), (body.not_before,)), Enqueued)
 
 
 @queue.answers(
@@ -101,8 +95,7 @@ async def enq(call: Call[QueueMachine], body: bodies.EnqBody) -> Enqueued | NotK
 )
 async def push(call: Call[QueueMachine], body: bodies.PushBody) -> Enqueued | NotKept:
     """Enqueue a message. Its payload is delivered unchanged."""
-    command = bodies.push_of(body, _bounds(call))
-    return await _enqueue(call, command, (body,), Enqueued)
+    return done_of(await send(call, bodies.enqueue_of(body, _bounds(call)), (body.not_before,)), Enqueued)
 
 
 @queue.answers(
@@ -118,32 +111,7 @@ async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> Enqu
     The batch is one log entry.
     """
     command = bodies.enqueue_batch_of(body, _bounds(call))
-    return await _enqueue(call, command, body.messages, EnqueuedMany)
-
-
-async def _enqueue(
-    call: Call[QueueMachine],
-    command: commands.Enqueue | commands.EnqueueBatch,
-    messages: Sequence[bodies.NewMessage],
-    done: type[Done],
-) -> Done | NotKept:
-    result = await _replicate_new(call, command, messages)
-    if not result["ok"]:
-        check_space(call, result)
-    answer = done_of(result, done)
-    count_enqueued(call, len(messages))
-    return answer
-
-
-def _replicate_new(
-    call: Call[QueueMachine],
-    command: commands.Enqueue | commands.EnqueueBatch | commands.AckThen,
-    messages: Sequence[bodies.NewMessage],
-) -> Coroutine[Any, Any, SendResult]:
-    for each in messages:
-        if each.not_before is not None:
-            return replicate_dated(call, command, messages)
-    return replicate_send(call, command)
+    return done_of(await send(call, command, [each.not_before for each in body.messages]), EnqueuedMany)
 
 
 def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
@@ -257,11 +225,8 @@ async def ack(
     """
     if body.then is not None:
         command = bodies.ack_then_of(body, _bounds(call))
-        sent = await _replicate_new(call, command, body.then)
-        check_space(call, sent)
+        sent = await send(call, command, [each.not_before for each in body.then])
         answer = to_answer(sent, Acknowledged, NotCurrent)
-        if answer.ok:
-            count_enqueued(call, len(body.then))
         update_unacked(call, command)
         return answer
     result = await _tracked(call, bodies.ack_of(body))

@@ -9,13 +9,13 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 
 from . import GROUP, operations
-from .local.admission import LargestQueues
 from .local.consuming import UndeliveredMessages, store_of
 from .local.dates import report_dates
 from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
 from .local.loading import PayloadLoader
 from .local.metrics import Deliveries, fullness, measure
+from .local.sending import LargestQueues
 from .local.subscribing import AbandonedDeliveries
 from .local.waiting import WaitLists
 from .moves import operations as moves

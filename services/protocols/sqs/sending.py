@@ -9,15 +9,16 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
-from typing import NamedTuple, TypedDict
+from typing import NamedTuple, TypedDict, cast
 
 import msgspec
+from msgspec.structs import replace
 
-from mufakat_server.services.queue.local.admission import check_space, replicate_send
-from mufakat_server.services.queue.local.metrics import count_enqueued
+from mufakat_server.services.queue.local.sending import send
 from mufakat_server.services.queue.replicated.arrivals import FIFO
-from mufakat_server.services.queue.replicated.commands import EnqueueBatch, More, NewFields
+from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch, rows_of
 from mufakat_server.services.queue.replicated.limits import HEADERS_BYTES_MAX
+from mufakat_server.services.queue.replicated.results import EnqueueBatchResult
 from mufakat_server.services.queue.replicated.state import Queue
 
 from . import headers, shapes
@@ -50,10 +51,9 @@ class SentFields(TypedDict, total=False):
 
 
 class PreparedMessage(NamedTuple):
-    fields: NewFields
-    more: More  # the message group, the deduplication id and the headers
-    #: A copy of `more` whose headers lack the send time and the HTTP trace header.
-    fingerprint: More
+    message: Enqueue
+    #: A copy of `message` whose headers lack the send time and the HTTP trace header.
+    fingerprint: Enqueue
     result: SentFields
 
 
@@ -85,13 +85,10 @@ async def send_message_batch(call: SqsCall, params: shapes.SendMessageBatch) -> 
 
 
 async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]) -> list[SentFields]:
-    messages = tuple(each.fields for each in prepared)
-    command = EnqueueBatch(messages, tuple(each.more for each in prepared), begins=False)
-    fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in prepared))
-    batch = await replicate_send(call, command, fingerprint)
-    check_space(call, batch)
+    command = EnqueueBatch(*rows_of([each.message for each in prepared]), begins=False)
+    fingerprint = EnqueueBatch(*rows_of([each.fingerprint for each in prepared]))
+    batch = cast(EnqueueBatchResult, await send(call, command, [None] * len(prepared), fingerprint))
     check_queue_result(batch)
-    count_enqueued(call, len(prepared))
     results = []
     for each, message_id in zip(prepared, batch["msg_ids"], strict=True):
         result: SentFields = {**each.result, "message_id": uuid_of(call, message_id)}
@@ -158,12 +155,11 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
         result["md5_of_message_attributes"] = md5_of_attributes(attributes)
     if system:
         result["md5_of_message_system_attributes"] = md5_of_attributes(system)
-    return PreparedMessage(
-        (queue.name, msgspec.json.encode(body), 0, _delay_ms(queue, params.delay_seconds), 0),
-        (group, dedup_id, False, headers.headers_of(attributes, noted | sent)),
-        (group, dedup_id, False, headers.headers_of(attributes, noted)),
-        result,
-    )
+    new = Enqueue(
+        queue.name, msgspec.json.encode(body), delay_ms=_delay_ms(queue, params.delay_seconds), group=group,
+        dedup_id=dedup_id, headers=headers.headers_of(attributes, noted | sent),
+    )  # fmt: skip
+    return PreparedMessage(new, replace(new, headers=headers.headers_of(attributes, noted)), result)
 
 
 def _content_bytes(params: shapes.MessageToSend) -> int:

@@ -1,4 +1,4 @@
-"""Replicates messages that have a date (`not_before`, the earliest delivery time), and makes them ready on time.
+"""Stores the dates of messages (`not_before`, the earliest delivery time), and makes the messages ready on time.
 
 The state machine has no wall clock. So when the leader's clock reaches a date, the leader proposes a `ReachDate`
 command, which makes the messages ready. The dates are replicated, so a new leader simply continues.
@@ -10,20 +10,17 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from mufakat_server.common.clock import since_1970_ms
+from mufakat_server.common.clock import Moment, since_1970_ms
 from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..bodies import NewMessage
-from ..replicated.commands import Enqueue, ReachDate
+from ..replicated.commands import Enqueue, ReachDate, Send, messages_of, rows_of
 from ..replicated.events import DATES_TOPIC
 from ..replicated.machine import QueueMachine
 from ..replicated.results import SendResult
-from .admission import Send, replicate_send
 from .consuming import store_of
 
 #: The client gets a warning if its date is more than this in the past. This tolerates clock skew and slow clients.
@@ -34,47 +31,34 @@ REPEAT_MS_MAX = 86_400_000
 POLL_S = 0.5
 
 
-async def replicate_dated(call: Call[QueueMachine], command: Send, messages: Sequence[NewMessage]) -> SendResult:
-    """Replicates new messages, at least one with a date. The result has a `warning` if a date is in the past.
+def with_dates(command: Send, dates: Sequence[Moment | None], now_ms: int, version: int) -> tuple[Send, Send]:
+    """Takes a command in which each date is a delay from now. Returns the command to propose, and the command that
+    identifies a retry. The latter has dates in place of the delays, because these differ on each attempt."""
+    proposed, asked = messages_of(command), messages_of(command)
+    for index, date in enumerate(dates):
+        if date is not None:
+            date_ms = since_1970_ms(date)
+            asked[index] = replace(asked[index], delay_ms=date_ms)
+            # Do not store a date that has passed. Its message would stay delayed until the next `ReachDate`, and
+            # later messages of the same message group could be delivered before it.
+            if version >= ReachDate.SINCE and date_ms > now_ms:
+                proposed[index] = replace(proposed[index], delay_ms=0, date_ms=date_ms)
+    return _with_messages(command, proposed), _with_messages(command, asked)
 
-    The caller has converted each date in `command` to a delay from now. If all nodes run a release that can store
-    dates, this function puts the dates back. Raises the errors of `Call.replicate`.
-    """
-    node, now_ms = call.node(), call.context.environment.wall_ms()
-    dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # `original` is used to recognize a retry. It has dates in place of delays, as the delays differ on each attempt.
-    original = _with_delays(command, dates_ms)
-    # Do not store a date that has passed. Its message would stay delayed until the next `ReachDate`, and later
-    # messages of the same message group (an ordered group, as in SQS FIFO) could be delivered before it.
-    stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
-    if node.machine.version >= ReachDate.SINCE and any(stored_ms):
-        command = _with_dates(command, stored_ms)
-    result = await replicate_send(call, command, original)
-    if not result["ok"]:
-        return result
-    oldest = min(each.not_before for each in messages if each.not_before is not None)
+
+def _with_messages(command: Send, messages: list[Enqueue]) -> Send:
+    if isinstance(command, Enqueue):
+        return messages[0]
+    (rows, more), dates_ms = rows_of(messages), tuple(each.date_ms for each in messages)
+    return replace(command, messages=rows, more=more, dates_ms=dates_ms if any(dates_ms) else ())
+
+
+def with_warning(result: SendResult, dates: Sequence[Moment | None], now_ms: int) -> SendResult:
+    """Adds a `warning` to the result if a date is in the past."""
+    oldest = min(each for each in dates if each is not None)
     if now_ms - since_1970_ms(oldest) <= (REPEAT_MS_MAX if "replayed" in result else SKEW_MS_MAX):
         return result
     return {**result, "warning": f"The date {oldest.isoformat()} is in the past, so the message is not delayed."}
-
-
-def _with_delays(command: Send, delays_ms: Sequence[int | None]) -> Send:
-    """Returns the command with these delays. None keeps the delay of a message."""
-    if isinstance(command, Enqueue):
-        return replace(command, delay_ms=delays_ms[0] or 0)
-    messages = tuple(
-        (queue, payload, priority, old_ms if new_ms is None else new_ms, ttl_ms)
-        for (queue, payload, priority, old_ms, ttl_ms), new_ms in zip(command.messages, delays_ms, strict=True)
-    )
-    return replace(command, messages=messages)
-
-
-def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
-    """Returns the command with these dates instead of delays. 0 keeps the delay of a message."""
-    command = _with_delays(command, [0 if each else None for each in dates_ms])
-    if isinstance(command, Enqueue):
-        return replace(command, date_ms=dates_ms[0])
-    return replace(command, dates_ms=tuple(dates_ms))
 
 
 async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> None:

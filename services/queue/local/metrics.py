@@ -57,10 +57,6 @@ class Deliveries:
         yield OTHER_QUEUES, left
 
 
-def count_enqueued(call: Call, count: int) -> None:
-    call.context.metrics.served.queue_push += count
-
-
 def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
     """Counts messages that this node delivers. `deliveries` has one number per message: 1 for a first delivery."""
     metrics = call.context.metrics

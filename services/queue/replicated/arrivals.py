@@ -12,14 +12,11 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import FIFO_SINCE
 
 from .capacity import Capacity
-from .commands import More, NewFields
+from .commands import Enqueue
 from .limits import LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
 from .messages import Details, new_message
 from .results import EnqueueBatchResult, ErrorResult
 from .store import QueueStore
-
-#: A `More` tuple has a message's optional fields: `(group, dedup_id, until_done, headers)`. In `PLAIN` all are empty.
-PLAIN: More = ("", "", False, b"")
 
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
 #: messages of its message group.
@@ -27,35 +24,33 @@ FIFO = ".fifo"
 
 
 class NewMessages:
-    """A batch of messages to enqueue. `more` has the optional fields of each message."""
+    """A batch of messages to enqueue."""
 
-    def __init__(self, context: ApplyContext, messages: Sequence[NewFields], more: Sequence[More]) -> None:
+    def __init__(self, context: ApplyContext, messages: Sequence[Enqueue]) -> None:
         self._messages = messages
-        self._more = more
         self._version = context.version
-        self._details = [details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
+        self._details = [details_of(new, context.version) for new in messages]
         #: For each message, the bytes that its optional fields count towards the limits.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
         #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `check`.
         self._firsts: list[int | None] = [None] * len(messages)
-        self._has_dedup_ids = any([dedup_id for _, dedup_id, _, _ in more])
+        self._has_dedup_ids = any([new.dedup_id for new in messages])
 
     def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> ErrorResult | None:
         """Returns an error result if the messages do not fit. `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
         window_ids: dict[str, list[str]] = {}
         large_bytes = 0
-        rows = zip(self._messages, self._more, self._details_bytes, strict=True)
-        for index, (new, (_, dedup_id, until_done, _), details_bytes) in enumerate(rows):
-            name = new[0]
+        for index, (new, details_bytes) in enumerate(zip(self._messages, self._details_bytes, strict=True)):
+            name, dedup_id = new.queue, new.dedup_id
             if dedup_id:
                 first = self._firsts[index] = first_with(store, name, dedup_id, done_id)
                 if first is not None:
                     continue
-                if not until_done:
+                if not new.until_done:
                     window_ids.setdefault(name, []).append(dedup_id)
             count, size = wanted.get(name, (0, 0))
-            length = len(new[1])
+            length = len(new.payload)
             wanted[name] = (count + 1, size + length + details_bytes)
             if length >= LARGE_PAYLOAD_BYTES:
                 large_bytes += length
@@ -85,7 +80,7 @@ class NewMessages:
     def _add(self, store: QueueStore, context: ApplyContext, indexes: Sequence[int]) -> list[str]:
         """Adds the messages at these indexes and returns their ids. Batches consecutive messages of one queue."""
         ids: list[str] = []
-        for name, run in groupby(indexes, lambda index: self._messages[index][0]):
+        for name, run in groupby(indexes, lambda index: self._messages[index].queue):
             each = list(run)
             if len(each) == 1:
                 ids.append(self._add_one(store, context, *each))
@@ -99,9 +94,9 @@ class NewMessages:
         return ids
 
     def _add_one(self, store: QueueStore, context: ApplyContext, index: int) -> str:
-        name, payload, priority, delay_ms, ttl_ms = self._messages[index]
-        queue, details = store.queue(name), self._details[index]
-        message = new_message(queue.name, context.time_ms, payload, priority, delay_ms, ttl_ms, details)
+        new, details = self._messages[index], self._details[index]
+        queue, now_ms = store.queue(new.queue), context.time_ms
+        message = new_message(queue.name, now_ms, new.payload, new.priority, new.delay_ms, new.ttl_ms, details)
         return str(store.add_one(context, queue, message))
 
     def _reserve_ids(self, store: QueueStore, context: ApplyContext) -> list[int | None]:
@@ -109,8 +104,8 @@ class NewMessages:
         firsts = self._firsts
         taken: set[tuple[str, str]] = set()
         message_id = store.next_id
-        for index, (new, more) in enumerate(zip(self._messages, self._more, strict=True)):
-            name, (group, dedup_id, until_done, _) = new[0], more
+        for index, new in enumerate(self._messages):
+            name, group, dedup_id = new.queue, new.group, new.dedup_id
             if dedup_id:
                 if (name, dedup_id) in taken:
                     # Look again, because an earlier message of this batch may have reserved the id after `check`.
@@ -121,11 +116,11 @@ class NewMessages:
             queue = store.queue(name)
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
-            if group and not new[3]:
-                # The message has no delay. Message groups become deliverable in the order of `changed_groups`, so
+            if group and not new.delay_ms:
+                # Message groups become deliverable in the order of `changed_groups`, so
                 # add its group now, before `store.free` adds another group for a later message of this batch.
                 store.changed_groups[queue, group] = None
-            if dedup_id and until_done:
+            if dedup_id and new.until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
             elif dedup_id:
                 store.reserve_for_window(context, queue, dedup_id, message_id)
@@ -133,12 +128,10 @@ class NewMessages:
         return firsts
 
 
-def details_of(new: NewFields, more: More, version: int) -> Details | None:
-    group, dedup_id, until_done, headers = more
-    if not until_done:
-        # A message stores its `dedup_id` only with `until_done`. Otherwise, the queue stores the id.
-        dedup_id = ""
-    if group and new[3] and new[0].endswith(FIFO) and version >= FIFO_SINCE:
+def details_of(new: Enqueue, version: int) -> Details | None:
+    # A message stores its `dedup_id` only with `until_done`. Otherwise, the queue stores the id.
+    group, dedup_id, headers = new.group, new.dedup_id if new.until_done else "", new.headers
+    if group and new.delay_ms and new.queue.endswith(FIFO) and version >= FIFO_SINCE:
         return Details(group, dedup_id, headers=headers, keeps_position=True)
     return Details(group, dedup_id, headers=headers) if group or dedup_id or headers else None
 

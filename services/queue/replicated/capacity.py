@@ -5,7 +5,7 @@ limits and do not count towards the limits of their queue. If they counted, fail
 fill a queue with dead letters, and it would reject new messages until an operator purged it.
 
 One stalled queue must not stop the others. So nearly empty queues may use a small reserve above each limit for all
-messages. The node adds the name of the largest queue to the error (`local.admission`), because only the node knows
+messages. The node adds the name of the largest queue to the error (`local.sending`), because only the node knows
 which names the client may see.
 """
 

@@ -4,6 +4,9 @@ Times are in milliseconds. Message ids are integers (decimal strings in the API)
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.
 """
 
+from collections.abc import Sequence
+from itertools import starmap
+from operator import attrgetter
 from typing import Any, ClassVar
 
 from mufakat_server.common.wire import Packed
@@ -21,12 +24,12 @@ from .results import (
     SweepResult,
 )
 
-#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Duplicates (same `dedup_id`) are
-#: dropped for a time that the queue sets. With `until_done`, they are dropped until this message is removed or dead.
-More = tuple[str, str, bool, bytes]
-
-#: The first fields of an `Enqueue`: `(queue, payload, priority, delay_ms, ttl_ms)`.
+#: A batch stores each message as two rows with fields of an `Enqueue`. Read them with `messages_of`.
 NewFields = tuple[str, bytes, int, int, int]
+More = tuple[str, str, bool, bytes]
+_new_fields = attrgetter("queue", "payload", "priority", "delay_ms", "ttl_ms")
+_more = attrgetter("group", "dedup_id", "until_done", "headers")
+_NO_MORE: More = ("", "", False, b"")
 
 
 class Enqueue(Command[EnqueueResult], frozen=True):
@@ -44,8 +47,8 @@ class Enqueue(Command[EnqueueResult], frozen=True):
     delay_ms: int = 0
     #: Time until the message expires. 0 means the `message_ttl` of the queue.
     ttl_ms: int = 0
-    #: See `More`.
     group: str = ""
+    #: Duplicates are dropped for a time that the queue sets, or with `until_done` until this message is done or dead.
     dedup_id: str = ""
     until_done: bool = False
     headers: bytes = b""
@@ -165,6 +168,26 @@ class AckThen(Command[EnqueueBatchResult], frozen=True):
     messages: tuple[NewFields, ...]
     more: tuple[More, ...] = ()
     dates_ms: tuple[int, ...] = ()
+
+
+Send = Enqueue | EnqueueBatch | AckThen
+
+
+def messages_of(command: Send) -> list[Enqueue]:
+    """Returns each new message as the command that would enqueue it alone."""
+    if isinstance(command, Enqueue):
+        return [command]
+    if not command.more and not command.dates_ms:
+        return [*starmap(Enqueue, command.messages)]
+    count = len(command.messages)
+    rows = zip(command.messages, command.more or (_NO_MORE,) * count, command.dates_ms or (0,) * count, strict=True)
+    return [Enqueue(*new, *more, date_ms) for new, more, date_ms in rows]
+
+
+def rows_of(messages: Sequence[Enqueue]) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
+    """Returns the fields `messages` and `more` of a batch."""
+    more = tuple(map(_more, messages))
+    return tuple(map(_new_fields, messages)), () if more.count(_NO_MORE) == len(more) else more
 
 
 class Nack(Command[NackResult], frozen=True):

@@ -7,11 +7,13 @@ wall clock, so the leader watches the dates and proposes `ReachDate` (`services.
 
 from itertools import islice, takewhile
 
+from msgspec.structs import replace
+
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.command import CommandResult
 
 from . import leftovers, life_cycle
-from .commands import ChangeDelay, NewFields, ReachDate
+from .commands import ChangeDelay, Enqueue, ReachDate
 from .events import DATES_TOPIC
 from .limits import DUE_ALONE_MAX
 from .messages import DATED_MS, DELAYED
@@ -19,16 +21,12 @@ from .results import SweepResult
 from .store import QueueStore
 
 
-def with_dates(
-    context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
-) -> tuple[NewFields, ...]:
+def with_dates(context: ApplyContext, messages: list[Enqueue]) -> list[Enqueue]:
     """Returns the messages with each date stored as a delay that ends at the date plus a huge offset, `DATED_MS`.
     Cluster time never gets that far, so the delay does not end by itself. Also emits `DATES_TOPIC`."""
     context.events.append((DATES_TOPIC, None))
-    return tuple([
-        (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
-        for (queue, payload, priority, delay_ms, ttl_ms), date_ms in zip(messages, dates_ms, strict=True)
-    ])  # fmt: skip
+    offset_ms = DATED_MS - context.time_ms
+    return [replace(each, delay_ms=offset_ms + each.date_ms) if each.date_ms else each for each in messages]
 
 
 def reach_date(store: QueueStore, context: ApplyContext, command: ReachDate) -> CommandResult:

@@ -11,7 +11,7 @@ consumers. The event contains the number of messages that became ready.
 
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -29,7 +29,7 @@ from ..schedules.commands import Fire, Schedule, Unschedule
 from ..sweeps.apply import continue_sweep, start_sweep
 from ..sweeps.commands import ContinueSweep, StartSweep
 from . import commands, delays, expiry, life_cycle, snapshots, sweeps
-from .arrivals import PLAIN, NewMessages
+from .arrivals import NewMessages
 from .capacity import Capacity, report_disk, total_usage
 from .dequeuing import Dequeuer, with_content, without_content
 from .limits import (
@@ -259,10 +259,7 @@ class QueueMachine:
         return {"ok": True, "msg_id": str(self.store.add_one(context, queue, message))}
 
     def _enqueue_with_more(self, context: ApplyContext, command: commands.Enqueue) -> EnqueueResult:
-        new = (command.queue, command.payload, command.priority, command.delay_ms, command.ttl_ms)
-        messages = delays.with_dates(context, (new,), (command.date_ms,)) if command.date_ms else (new,)
-        more = (command.group, command.dedup_id, command.until_done, command.headers)
-        arrival = NewMessages(context, messages, (more,))
+        arrival = NewMessages(context, delays.with_dates(context, [command]) if command.date_ms else [command])
         error = arrival.check(self.store, self._capacity)
         if error is not None:
             return {**error}
@@ -270,28 +267,23 @@ class QueueMachine:
         result: EnqueueResult = {"ok": True, "msg_id": batch["msg_ids"][0]}
         return {**result, "duplicate": True} if "duplicates" in batch else result
 
-    def _enqueue_all(
-        self, context: ApplyContext, messages: tuple[commands.NewFields, ...], more: tuple[commands.More, ...]
-    ) -> EnqueueBatchResult:
-        new = NewMessages(context, messages, more)
-        error = new.check(self.store, self._capacity)
-        return new.enqueue(self.store, context) if error is None else {**error}
-
     def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> EnqueueBatchResult:
-        if not command.begins and any(name not in self.store.queues for name, *_ in command.messages):
+        messages = commands.messages_of(command)
+        if not command.begins and any(each.queue not in self.store.queues for each in messages):
             return {"ok": False, "reason": "queue_gone"}
-        messages = command.messages
         if command.dates_ms:
-            messages = delays.with_dates(context, messages, command.dates_ms)
+            messages = delays.with_dates(context, messages)
         if command.more:
-            return self._enqueue_all(context, messages, command.more)
+            new = NewMessages(context, messages)
+            error = new.check(self.store, self._capacity)
+            return new.enqueue(self.store, context) if error is None else {**error}
         # Consecutive messages of one queue are added together.
-        runs = [(name, list(run)) for name, run in groupby(messages, itemgetter(0))]
+        runs = [(name, list(run)) for name, run in groupby(messages, attrgetter("queue"))]
         wanted: dict[str, tuple[int, int]] = {}
         large_bytes = 0
         for name, run in runs:
             count, size = wanted.get(name, (0, 0))
-            lengths = [len(new[1]) for new in run]
+            lengths = [len(each.payload) for each in run]
             wanted[name] = (count + len(run), size + sum(lengths))
             large_bytes += sum([each for each in lengths if each >= LARGE_PAYLOAD_BYTES])
         error = self._capacity.check(wanted, large_bytes)
@@ -323,10 +315,10 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return {**message}
-        messages = command.messages
+        messages = commands.messages_of(command)
         if command.dates_ms:
-            messages = delays.with_dates(context, messages, command.dates_ms)
-        new = NewMessages(context, messages, command.more or (PLAIN,) * len(messages))
+            messages = delays.with_dates(context, messages)
+        new = NewMessages(context, messages)
         error = new.check(self.store, self._capacity, done_id=command.msg_id)
         if error is not None:
             return {**error}

@@ -28,7 +28,7 @@ from ..moves.state import Moves
 from ..schedules.state import Schedules
 from ..sweeps.scope import NO_SCOPE
 from ..sweeps.state import Sweeps
-from .commands import NewFields
+from .commands import Enqueue
 from .deadlines import DeadlineCalendar
 from .events import ReadyEvent
 from .limits import DUE_PER_ENTRY_MAX, LARGE_PAYLOAD_BYTES, MESSAGE_OVERHEAD_BYTES
@@ -151,7 +151,7 @@ class QueueStore:
         self,
         context: ApplyContext,
         queue: Queue,
-        new: Sequence[NewFields],
+        new: Sequence[Enqueue],
         details: Sequence[Details | None] = (),
         details_bytes: int = 0,
     ) -> range:
@@ -162,10 +162,8 @@ class QueueStore:
         """
         now_ms, name = context.time_ms, queue.name
         messages = [
-            new_message(name, now_ms, payload, priority, delay_ms, ttl_ms, each)
-            for (_, payload, priority, delay_ms, ttl_ms), each in zip(
-                new, details or (None,) * len(new), strict=True
-            )
+            new_message(name, now_ms, each.payload, each.priority, each.delay_ms, each.ttl_ms, its_details)
+            for each, its_details in zip(new, details or (None,) * len(new), strict=True)
         ]
         messages = [_without_running_ttl(context, queue, each) if each.due_ms else each for each in messages]
         ids = range(self.next_id, self.next_id + len(messages))

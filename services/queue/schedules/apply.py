@@ -15,6 +15,7 @@ from mufakat_server.services.base.replicated.versions import SKIPPED_RUNS_SINCE
 
 from ..replicated.arrivals import details_of, first_with
 from ..replicated.capacity import Capacity, quota
+from ..replicated.commands import Enqueue
 from ..replicated.messages import new_message
 from ..replicated.results import ErrorResult
 from ..replicated.store import QueueStore
@@ -84,7 +85,7 @@ def _fired(
     fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)
     context.spend(len(firing.due))
     for due_ms, due_headers in zip(firing.due, headers, strict=True):
-        details = details_of(fields, (spec.group, spec.dedup_id, True, due_headers), context.version)
+        details = details_of(Enqueue(*fields, spec.group, spec.dedup_id, True, due_headers), context.version)
         details_bytes = 0 if details is None else details.counted_bytes
         if spec.dedup_id and first_with(store, spec.queue, spec.dedup_id) is not None:
             outcome, skipped = "skipped", skipped + 1

@@ -1,8 +1,9 @@
 """Replicates the sends of clients. Rejects them while a disk is nearly full, and explains why the queues are full."""
 
-from collections.abc import Coroutine
-from typing import Any, TypeVar
 
+from collections.abc import Sequence
+
+from mufakat_server.common.clock import Moment
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
@@ -12,43 +13,52 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.arrivals import first_with
 from ..replicated.capacity import exceeded_total, largest_queue
-from ..replicated.commands import AckThen, Enqueue, EnqueueBatch, ReportDisk
+from ..replicated.commands import AckThen, ReportDisk, Send, messages_of
 from ..replicated.machine import QueueMachine
+from ..replicated.results import SendResult
 from ..replicated.store import QueueStore
 from .consuming import store_of
+from .dates import with_dates, with_warning
 from .disk_guard import DiskGuard
-
-Send = Enqueue | EnqueueBatch | AckThen
-Result = TypeVar("Result", bound=CommandResult)
 
 #: The search for the largest queue visits all queues, so its result is reused for this long.
 LARGEST_VALID_MS = 5_000
 
 
-def replicate_send(
-    call: Call[QueueMachine], command: Command[Result], asked: Command | None = None
-) -> Coroutine[Any, Any, Result]:
-    """Works like `Call.replicate_at` for a `Send`. The coroutine raises `ApiError` (429) if a disk is nearly full."""
-    if call.context.parts[DiskGuard].reports:
-        return _replicate_if_harmless(call, command, asked)
-    return call.replicate_at(call.node(), command, asked)
+async def send(
+    call: Call[QueueMachine], command: Send, dates: Sequence[Moment | None], asked: Send | None = None
+) -> SendResult:
+    """Replicates new messages, and counts them. `dates` has the `not_before` of each. For `asked` and the errors, see
+    `Call.replicate_at`. Also raises `ApiError` (429) if a disk is nearly full or the queues are full."""
+    context, node, has_dates = call.context, call.node(), any(dates)
+    if has_dates:
+        now_ms = context.environment.wall_ms()
+        command, asked = with_dates(command, dates, now_ms, node.machine.version)
+    if context.parts[DiskGuard].reports:
+        await _check_disks(call, command, asked or command)
+    result: SendResult = await call.replicate_at(node, command, asked)
+    if not result["ok"]:
+        _check_space(call, result)
+        return result
+    context.metrics.served.queue_push += len(dates)
+    return with_warning(result, dates, now_ms) if has_dates else result
 
 
-async def _replicate_if_harmless(call: Call[QueueMachine], command: Command[Result], asked: Command | None) -> Result:
-    assert isinstance(command, Send), command
-    guard, node = call.context.parts[DiskGuard], call.node()
-    if guard.short_node() is not None:
-        if call.given_key is not None or isinstance(command, AckThen) or _dedup_ids(command):
-            # An earlier attempt may be in the log, but not applied here yet. An entry without effect waits for it.
-            await call.replicate_without_key(ReportDisk("", is_short=False))
-        short = guard.short_node()
-        if short is not None and not _is_retry(call, asked or command) and _adds_data(store_of(node), command):
-            raise refused(
-                "quota",
-                f"The disk of {short} is nearly full, so no message was added. Consume or purge messages, or free "
-                "space on that disk. Then retry.",
-            )
-    return await call.replicate_at(node, command, asked)  # type: ignore[arg-type]  # `assert` has hidden `Result`
+async def _check_disks(call: Call[QueueMachine], command: Send, asked: Send) -> None:
+    guard = call.context.parts[DiskGuard]
+    if guard.short_node() is None:
+        return
+    has_dedup_ids = all(each.dedup_id for each in messages_of(command))
+    if call.given_key is not None or isinstance(command, AckThen) or has_dedup_ids:
+        # An earlier attempt may be in the log, but not applied here yet. An entry without effect waits for it.
+        await call.replicate_without_key(ReportDisk("", is_short=False))
+    short = guard.short_node()
+    if short is not None and not _is_retry(call, asked) and _adds_data(store_of(call.node()), command):
+        raise refused(
+            "quota",
+            f"The disk of {short} is nearly full, so no message was added. Consume or purge messages, or free "
+            "space on that disk. Then retry.",
+        )
 
 
 def _is_retry(call: Call[QueueMachine], asked: Command) -> bool:
@@ -65,22 +75,13 @@ def _is_retry(call: Call[QueueMachine], asked: Command) -> bool:
 
 def _adds_data(store: QueueStore, command: Send) -> bool:
     """Returns False for duplicates, and for an ack whose follow-ups are no larger than the acknowledged message."""
-    ids = _dedup_ids(command)
+    messages = messages_of(command)
     if isinstance(command, AckThen):
         done = store.messages.get(command.msg_id)
-        size = sum(len(each[1]) for each in command.messages) + sum(len(each[3]) for each in command.more)
-        if done is None or (len(command.messages) <= 1 and size <= done.content_bytes):
+        size = sum(len(each.payload) + len(each.headers) for each in messages)
+        if done is None or (len(messages) <= 1 and size <= done.content_bytes):
             return False
-    return not ids or any(first_with(store, name, dedup_id) is None for name, dedup_id in ids)
-
-
-def _dedup_ids(command: Send) -> list[tuple[str, str]]:
-    """Returns the queue and the `dedup_id` of each message. Returns nothing unless all messages have an id."""
-    if isinstance(command, Enqueue):
-        ids = [(command.queue, command.dedup_id)]
-    else:
-        ids = [(new[0], more[1]) for new, more in zip(command.messages, command.more, strict=False)]
-    return ids if all(dedup_id for _, dedup_id in ids) else []
+    return any(not each.dedup_id or first_with(store, each.queue, each.dedup_id) is None for each in messages)
 
 
 class LargestQueues:
@@ -99,7 +100,7 @@ class LargestQueues:
         return found[0]
 
 
-def check_space(call: Call[QueueMachine], result: CommandResult) -> None:
+def _check_space(call: Call[QueueMachine], result: CommandResult) -> None:
     """Raises `ApiError` (429) with the name of the largest queue if a limit for all messages has rejected a send."""
     limit = exceeded_total(result)
     name = None if limit is None else call.context.parts[LargestQueues].of(limit)
