@@ -75,8 +75,7 @@ from mufakat_server.services.operations.request_metrics import RequestMetrics
 from mufakat_server.services.operations.status import is_alone
 from mufakat_server.services.protocols.http.listeners import client_runner, connection_quotas, listen, peer_runner
 from mufakat_server.services.protocols.http.routes import CONTEXT
-from mufakat_server.services.protocols.redis.connection.revoking import disconnect_revoked
-from mufakat_server.services.protocols.redis.port import RedisPort
+from mufakat_server.services.protocols.redis.port import RedisPort, disconnect_revoked
 from mufakat_server.services.server.process import OnFatal, Process
 from mufakat_server.services.server.web_app import STREAMS, application
 

@@ -1,9 +1,13 @@
-"""Checks whether an access token allows a request. All protocols use these checks."""
+"""Checks whether an access token allows a request. All protocols use these checks.
+
+Also computes the scopes of a token's idempotency keys, which `services.base.replicated.key_scopes` describes.
+"""
 
 from collections.abc import Iterable
+from hmac import digest
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.settings.tokens import Token
+from mufakat_server.common.settings.tokens import DEFAULT_NAME, Token
 
 from .errors import refused
 from .operation import Right
@@ -12,6 +16,7 @@ from .operation import Right
 QUOTED_LENGTH_MAX = 100
 
 _RANKS = {"public": 0, "reader": 1, "client": 2, "admin": 3}
+DIGEST_BYTES = 8
 
 
 def check_role(token: Token | None, needed: Right) -> None:
@@ -36,3 +41,18 @@ def out_of_bounds(token: Token, what: str) -> ApiError:
     prefixes = " or ".join(f"`{prefix}`" for prefix in token.prefixes)
     detail = f"Your token is limited to names beginning with {prefixes}, so it cannot use {what}."
     return refused("forbidden", detail, prefixes=list(token.prefixes))
+
+
+def scope_of(token: Token, cluster_secret: str) -> str:
+    """The cluster secret is the key of the digest. Without it, a reader of a backup cannot test guessed tokens."""
+    if token.has_default_name:
+        key = cluster_secret.encode("utf-8", "surrogateescape")
+        return "#" + digest(key, f"idempotency scope {token.secret}".encode(), "sha256")[:DIGEST_BYTES].hex()
+    return f"={token.name}" if DEFAULT_NAME.fullmatch(token.name) else token.name
+
+
+def outdated_scopes_of(token: Token) -> tuple[str, ...]:
+    """Returns the outdated scopes in which the token may have keys, the latest first. Most tokens have none."""
+    if not DEFAULT_NAME.fullmatch(token.name):
+        return ()
+    return token.name, *filter(DEFAULT_NAME.fullmatch, token.former_names)

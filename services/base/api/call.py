@@ -26,7 +26,7 @@ from mufakat_server.services.base.replicated.key_scopes import OUTDATED, TOKEN_S
 from mufakat_server.services.base.replicated.machine import MachineT
 from mufakat_server.services.base.replicated.versions import SCOPES_SINCE
 
-from .token_scopes import outdated_scopes_of, scope_of
+from .access import outdated_scopes_of, scope_of
 
 if TYPE_CHECKING:
     from mufakat_server.services.base.node.context import NodeContext

@@ -84,7 +84,7 @@ def _key(packed: Packed, prefixes: tuple[str, ...]) -> str | None:
 def _channel(message: Packed, prefixes: tuple[str, ...]) -> str | None:
     """The channel of a Pub/Sub message."""
     if message.item(0).scalar() == KEY_EVENT:
-        # Its channel can contain a key, so the beginning of the channel does not tell who may see it.
+        # A key can appear anywhere in this channel's name, so a prefix check cannot protect it.
         return "(key event)"
     given = message.item(1).scalar()
     if not isinstance(given, bytes):

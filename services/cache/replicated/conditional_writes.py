@@ -2,7 +2,7 @@
 atomically."""
 
 from collections.abc import Callable, Mapping
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from sys import intern
 
 from mufakat_server.common.structures.large_dict import PART_MASK
@@ -189,10 +189,8 @@ def store_changes(
     store: LineStore, context: ApplyContext, node: str, written: list[Written], removed: list[Removed]
 ) -> set[str]:
     """Changes the lines. Both lists are sorted by key. Returns the keys whose key tag had live lines."""
-    invalidated: set[str] = set()
-    if store.tags.may_have_key_tags or store.fill_leases.announced:
-        deleted = [each.key for each in removed]
-        invalidated = invalidate_key_tags(store, context, [each.key for each in written], deleted)
+    key_of = attrgetter("key")
+    invalidated = invalidate_key_tags(store, context, map(key_of, written), map(key_of, removed))
     for gone in removed:
         key = gone.key
         if key in store.fill_leases.by_key:

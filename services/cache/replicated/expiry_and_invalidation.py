@@ -58,7 +58,7 @@ def sweep(store: LineStore, context: ApplyContext, command: Command | None) -> N
         sweep_expired(store, context, _swept_max(store, command))
     if store.tags.to_sweep:
         _sweep_dead(store, context, _swept_max(store, command))
-    if store.fill_leases.by_key:
+    if store.fill_leases.by_key and store.fill_leases.first_due(context.time_ms) is not None:
         _sweep_leases(store, context, _swept_max(store, command))
     evictions_max = EVICTED_PER_ENTRY_MAX if store.limits_evictions else inf
     store.evictable, store.net_added, store.is_spent = 0 if store.is_frozen else evictions_max, 0, False
@@ -130,7 +130,7 @@ def invalidate_key_tags(
     Call this before the entry's first write. `Tags` treats a line with the entry's index as newer than the
     invalidation. The call frees dead lines, so read the lines of the keys again afterwards.
     """
-    if context.version < KEY_TAGS_SINCE:
+    if context.version < KEY_TAGS_SINCE or not (store.tags.may_have_key_tags or store.fill_leases.announced):
         return set()
     keys = {key_tag(key): key for key in deleted}
     written_keys = {key_tag(key): key for key in written}

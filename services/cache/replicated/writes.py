@@ -35,7 +35,7 @@ def put(store: LineStore, context: ApplyContext, command: Put) -> WriteResult:
     if refusal := eviction.refusal(store, context, (command.key,), (written,)):
         return refusal
     # A fill only caches existing data, so the values that depend on the key stay valid.
-    if (store.tags.may_have_key_tags or store.fill_leases.announced) and command.lease is None:
+    if command.lease is None:
         invalidate_key_tags(store, context, [command.key])
     line_changes.write(store, context, (written,), command.node if command.keep_copy else None)
     if eviction.is_over(store):
@@ -55,8 +55,7 @@ def put_many(store: LineStore, context: ApplyContext, command: PutMany) -> Write
         written.append(Written(item[0], item[1], tags, expires_at, None, category, False))
     if refusal := eviction.refusal(store, context, map(itemgetter(0), items), written):
         return refusal
-    if store.tags.may_have_key_tags or store.fill_leases.announced:
-        invalidate_key_tags(store, context, [item[0] for item in items])
+    invalidate_key_tags(store, context, map(itemgetter(0), items))
     line_changes.write(store, context, written, command.node)
     if eviction.is_over(store):
         eviction.make_room(store, context)
@@ -80,8 +79,7 @@ def incr(store: LineStore, context: ApplyContext, command: Incr) -> IncrResult:
     written = Written(command.key, b"%d" % number, tags, expires_at, date_ms, category, False)
     if refusal := eviction.refusal(store, context, (command.key,), (written,)):
         return rejected(IncrResult(ok=False), refusal)
-    if store.tags.may_have_key_tags or store.fill_leases.announced:
-        invalidate_key_tags(store, context, [command.key])
+    invalidate_key_tags(store, context, [command.key])
     line_changes.write(store, context, (written,), command.node)
     if eviction.is_over(store):
         eviction.make_room(store, context)
@@ -95,7 +93,7 @@ def delete(store: LineStore, context: ApplyContext, command: Delete) -> DeleteRe
     if command.if_version is not None and command.if_version != version_of(line):
         return rejected(DeleteResult(ok=False), mismatch(command.key, line))
     is_found = line is not None
-    if (store.tags.may_have_key_tags or store.fill_leases.announced) and command.lease is None:
+    if command.lease is None:
         is_found |= bool(invalidate_key_tags(store, context, deleted=[command.key]))
         line = store.row(command.key)
     line_changes.end_lease(store, context, command.key)

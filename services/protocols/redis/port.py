@@ -6,6 +6,7 @@ If the port is unavailable, the node reports a warning and keeps running, becaus
 from mufakat_server.common.system.descriptors import ConnectionQuotas
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.exit_reasons import CannotListen, advice_for
 from mufakat_server.services.cache import GROUP
@@ -15,6 +16,7 @@ from .failover.availability import NO_PORT, QUESTION
 from .listener import RedisListener
 from .local_reads import LocalReads
 from .misses import Misses
+from .session import Sessions
 from .views import Views
 from .writes.field_sweeper import FieldSweeper
 from .writes.forwarder import Forwarder
@@ -92,3 +94,15 @@ class RedisPort:
             port.close()
             await listener.close()
         await self._tasks.stop()
+
+
+async def disconnect_revoked(context: NodeContext) -> int:
+    """Returns the number of closed connections."""
+    closed = 0
+    async for session in in_batches(list(context.parts.get(Sessions) or ())):
+        if session.call.token is not None and not context.tokens.allows(session.call.token):
+            # Without this, the node would still run the commands that it has already received.
+            session.is_ending = True
+            session.connection.abort()
+            closed += 1
+    return closed

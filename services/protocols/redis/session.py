@@ -13,16 +13,16 @@ from mufakat_server.common.net.connection_usage import Usage
 from mufakat_server.common.settings.parsers import Address
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.services.base.node.slow_commands import SlowCommand, SlowCommands
-from mufakat_server.services.cache.request_limits import limits_of
+from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 
 from .client_state.output import Output
 from .client_state.tracking import TrackedClient, Tracking
-from .client_state.transaction_limits import QueuedSize
 from .client_state.waiters import Waiter
 from .client_state.watches import Watch, Watches
 from .local_reads import LocalReads
 from .monitoring.monitors import Monitors
 from .resp.key_names import name_of
+from .resp.parser import ARGUMENT_OVERHEAD_BYTES
 from .resp.redaction import shortened, unless_token
 from .resp.replies import RedisError
 from .scripts.permission import check_lua, uses_lua
@@ -46,6 +46,29 @@ SLOW_WORDS_MAX, SLOW_WORD_BYTES_MAX = 32, 128
 #: Monitors get only the first commands of a transaction, up to this much output. More would block the node.
 SHOWN_BYTES_MAX = 256 << 10
 _WORDS = itemgetter(1)
+#: The list and the tuple of a queued command take as much memory as the overhead of this many arguments.
+COMMAND_WORDS = 3
+#: The overhead of this many words per allowed key does not count towards the limit. `SET k v NX EX 1` needs them.
+WORDS_PER_ITEM = COMMAND_WORDS + 6
+
+
+class QueuedSize:
+    """The size of the commands since `MULTI`. `connection.memory_budget` limits the sum of all transactions."""
+
+    def __init__(self) -> None:
+        self._words = 0
+        #: Includes the overhead.
+        self.memory_bytes = 0
+
+    def add(self, arguments: Arguments, limits: RequestLimits) -> None:
+        """Raises `RedisError` if the command does not fit."""
+        words = COMMAND_WORDS + len(arguments)
+        memory_bytes = self.memory_bytes + ARGUMENT_OVERHEAD_BYTES * words + sum(map(len, arguments))
+        free_words = min(self._words + words, WORDS_PER_ITEM * limits.items)
+        if memory_bytes - ARGUMENT_OVERHEAD_BYTES * free_words > limits.command_bytes:
+            raise RedisError(f"ERR {limits.exceeded('command_bytes', 'the commands in MULTI have too many bytes')}")
+        self._words += words
+        self.memory_bytes = memory_bytes
 
 
 class ConnectionMemory(NamedTuple):

@@ -56,5 +56,5 @@ class Views:
         )
         if store.key_events:
             staged.key_events, staged.peek = store.key_events, find
-            staged.on_fields_expired, staged.expired_fields = announce_expired_fields, {}
+            staged.on_fields_expired, staged.side_changes = announce_expired_fields, {}
         return staged

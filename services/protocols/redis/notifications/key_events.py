@@ -76,4 +76,4 @@ def announce_expired_fields(staged: StagedChanges, name: str) -> None:
     """Adds the events for a hash whose due fields were just removed. Any command that reads the hash may do that."""
     add_event(staged, b"hexpired", name)
     add_deletion(staged, name)
-    staged.expired_fields[name] = staged.changes[name]
+    staged.side_changes[name] = staged.changes[name]

@@ -351,7 +351,7 @@ class StagedChanges(Savepoints):
             return False
         self._change(name, StagedChange(None, removal=MOVED))
         if self.key_events:
-            self.expired_fields[name] = self.changes[name]
+            self.side_changes[name] = self.changes[name]
         return True
 
     # Writing

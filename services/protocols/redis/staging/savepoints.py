@@ -17,8 +17,17 @@ class Savepoints:
     """The undo log of `services.protocols.redis.staging.changes.StagedChanges`."""
 
     __slots__ = (
-        "_changes_count", "_messages_before", "_undo_log", "changes", "expired_fields", "invalidations", "key_events",
-        "messages", "on_fields_expired", "peek", "recreated",
+        "_changes_count",
+        "_messages_before",
+        "_undo_log",
+        "changes",
+        "invalidations",
+        "key_events",
+        "messages",
+        "on_fields_expired",
+        "peek",
+        "recreated",
+        "side_changes",
     )  # fmt: skip
 
     # These three attributes exist only if `key_events` is set.
@@ -27,7 +36,7 @@ class Savepoints:
     #: Called with this object and a key, after the due fields of that hash were removed.
     on_fields_expired: Callable[[Any, str], None]
     #: The changes that have removed due fields or an invalidated value. They are not the current command's own.
-    expired_fields: dict[str, StagedChange]
+    side_changes: dict[str, StagedChange]
 
     def __init__(self) -> None:
         #: Changes of all commands, by key.
@@ -65,9 +74,9 @@ class Savepoints:
 
     def take_own_changes(self) -> dict[str, StagedChange | None]:
         """Returns the keys that a command has changed since the last savepoint, each with its previous change."""
-        changed = self._undo_log[-1].copy() if self.expired_fields else self._undo_log[-1]
-        while self.expired_fields:
-            name, change = self.expired_fields.popitem()
+        changed = self._undo_log[-1].copy() if self.side_changes else self._undo_log[-1]
+        while self.side_changes:
+            name, change = self.side_changes.popitem()
             if name in changed:
                 changed[name] = change
                 if self.changes[name] is change:

@@ -220,11 +220,6 @@ class Batch:
             is_examined = words[0].upper() in LOCK_COMMANDS and len(lock_commands) < EXAMINED_MAX
             if is_examined and (request.watched or not is_unconditional(words)):
                 lock_commands.append(LockCommand(words, staged.changed_since(mark), encoded[first], start, size))
-        if request.watched and not self._has_data:
-            # A client that has watched its lock may take any array as success, so the whole reply must be corrected.
-            for position, each in enumerate(lock_commands):
-                if not request.watched.keys().isdisjoint(each.changed):
-                    lock_commands[position] = each._replace(start=0, stop=0)
         return [*outcomes, self._outcome(encoded)]
 
     def _outcome(self, encoded: Iterable[bytes]) -> bytes | int:

@@ -66,6 +66,9 @@ def grants_of(
     is_status, is_script = command.reply in STATUSES, command.words[0].upper() in _SCRIPTS
     if len(command.changed) > EXAMINED_MAX or not (is_status or (is_script and _takes_nothing(staged, command))):
         return
+    if watched and not has_data and any(name in watched for name in command.changed):
+        # A client that has watched its lock may take any array as success, so the whole reply must be corrected.
+        command = command._replace(start=0, stop=0)
     for name in command.changed:
         change = changes[name]
         if change.ttl_ms is None or change.ttl_ms <= 0 or name not in staged.versions or name in counters:

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from mufakat_server.services.cache.request_limits import limits_of
-from mufakat_server.services.protocols.redis.client_state.transaction_limits import QueuedSize
 from mufakat_server.services.protocols.redis.resp.replies import RedisError
+from mufakat_server.services.protocols.redis.session import QueuedSize
 
 
 @pytest.mark.parametrize(("command", "count"), [(b"SET k v NX EX 1", 100), (b"GET " + b"k" * 97, 10), (b"PING", 225)])
