@@ -24,13 +24,17 @@ NESTED_WAIT_SECONDS = 30.0
 _running: ContextVar[tuple[CachedCall, ...]] = ContextVar("mufakat_cached_calls", default=())
 
 
+def digest(text: str) -> str:
+    return sha256(text.encode(errors="surrogatepass")).hexdigest()
+
+
 class SourceKey:
     """The formatted template of the calls whose value is stored under one generated key."""
 
     def __init__(self, key: str) -> None:
         self.key = key
         #: The cluster invalidates this *key tag* when the key changes.
-        self.tag = "mufakat:key:" + sha256(key.encode("utf-8", "surrogatepass")).hexdigest()[:32]
+        self.tag = "mufakat:key:" + digest(key)[:32]
         self.is_written_by_call = False
 
     @property

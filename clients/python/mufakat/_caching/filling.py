@@ -171,10 +171,9 @@ class Filling(Generic[Value]):
         body = {"key": self._name, "wait": wait, "lease_ttl": self._lease_seconds}
         if wait and self._awaited is not None:
             body["fill"] = self._awaited
-        undo = partial(self._undo, key)
         try:
             if not wait and not self._is_required:
-                return await self._breaker.ask("cache.get", body, key=key, undo=undo)
+                return await self._breaker.ask("cache.get", body, key=key, undo=partial(self._undo, key))
             waiting = self._poll(body, key)
             return await (waiting if self._is_required else self._breaker.run(waiting))
         except OutcomeUnknown:

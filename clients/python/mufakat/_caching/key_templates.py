@@ -14,13 +14,12 @@ import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 from string import Formatter
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from .cached_call import SourceKey
+from .cached_call import SourceKey, digest
 
 #: A generated key that is longer than this is replaced by its hash, to stay within the cluster's key length limit.
 GENERATED_CHARACTERS_MAX = 200
@@ -138,7 +137,7 @@ class KeyTemplate:
         if self._is_generated:
             texts = ",".join(each.typed_text(arguments) for each in self._placeholders)
             key = f"{self._function_name}({texts})"
-            name = key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
+            name = key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{digest(key)}"
             return CallKey(name, tags, self._sources.setdefault(name, SourceKey(plain)))
         # Do not cache a call with the string "None" as an argument: its key would equal the key for the value None.
         # Do not give it another key either: code that builds the key from the template could not delete that entry.
@@ -227,9 +226,5 @@ def _name_of(function: Callable[..., Any]) -> str:
     if name.endswith("<lambda>"):
         inner = inspect.unwrap(function)
         code, defaults = inner.__code__, (inner.__defaults__, inner.__kwdefaults__)
-        name += _digest(repr((code.co_code, code.co_names, code.co_consts, defaults)))[:16]
+        name += digest(repr((code.co_code, code.co_names, code.co_consts, defaults)))[:16]
     return name
-
-
-def _digest(text: str) -> str:
-    return sha256(text.encode(errors="surrogatepass")).hexdigest()

@@ -206,25 +206,37 @@ def _read(given: Callable[..., Any]) -> ResultType:
         return ResultType((Any,), _never, False, name)
     if returned is Any:
         return UNANNOTATED
-    if (schema := _schema_of(returned)) is not None:
-        # Only a class can hide a subclass, and the schema lists the classes.
-        has_classes = "$defs" in schema or "model" in repr(schema)
-        # Earlier releases converted a result, and raised on a mismatch, only if the two calls below succeed. Other
-        # functions must not start to raise.
-        is_enforced = False
-        with suppress(Exception):
-            get_type_hints(function), msgspec.json.schema(returned)
-            is_enforced = function is given
-        may_change = (_unless_subclass if is_enforced else _to_built_in) if has_classes else None
-        # msgspec treats a type variable without a bound as `Any`.
-        variables = (returned,) if isinstance(returned, TypeVar) else getattr(returned, "__parameters__", ())
-        if not isinstance(returned, type) and any(getattr(each, "__bound__", None) is None for each in variables):
-            may_change = _never
-        return ResultType((returned,), may_change, is_enforced, name)
+    if (schema := _schema_of(returned)) is None:
+        return ResultType(_choices_in(returned), _never, False, name)
+    is_enforced = function is given and _was_enforced(function, returned)
+    return ResultType((returned,), _allowed_changes(returned, schema, is_enforced), is_enforced, name)
+
+
+def _was_enforced(function: Callable[..., Any], returned: Any) -> bool:
+    """Returns True if earlier releases raised on a mismatch. Other functions must not start to raise."""
+    with suppress(Exception):
+        get_type_hints(function), msgspec.json.schema(returned)
+        return True
+    return False
+
+
+def _allowed_changes(returned: Any, schema: dict[str, Any], is_enforced: bool) -> MayChange | None:
+    # msgspec treats a type variable without a bound as `Any`.
+    variables = (returned,) if isinstance(returned, TypeVar) else getattr(returned, "__parameters__", ())
+    if not isinstance(returned, type) and any(getattr(each, "__bound__", None) is None for each in variables):
+        return _never
+    # Only a class can hide a subclass, and the schema lists the classes.
+    if "$defs" in schema or "model" in repr(schema):
+        return _unless_subclass if is_enforced else _to_built_in
+    return None
+
+
+def _choices_in(returned: Any) -> tuple[Any, ...]:
+    """Returns the members of a union that JSON can be converted to. `Any` replaces the others."""
     bare = get_args(returned)[0] if get_origin(returned) is Annotated else returned
     members = get_args(bare) if get_origin(bare) in (Union, UnionType) else (bare,)
     choices = tuple(each for each in members if _schema_of(each) is not None)
-    return ResultType(choices if choices == members else (*choices, Any), _never, False, name)
+    return choices if choices == members else (*choices, Any)
 
 
 def _annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
