@@ -10,7 +10,7 @@ import asyncio
 import os
 import socket
 import sys
-from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from secrets import token_hex
 from types import TracebackType
@@ -203,6 +203,20 @@ class ClientBase:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+
+def send_from_thread(client: ClientBase, requests: Callable[[Calls], Awaitable[object]]) -> None:
+    """Runs `requests` with a new event loop and new connections, because the client's loop may be blocked."""
+
+    async def send() -> None:
+        calls = client.new_calls()
+        try:
+            await requests(calls)
+        finally:
+            await calls.nodes.close()
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(send())
 
 
 async def _wait_for_last_calls(calls: Calls) -> None:

@@ -62,11 +62,6 @@ class Body:
         self._is_stopped = self._has_ended = False
 
     @property
-    def has_task_ended(self) -> bool:
-        """True if the task that entered the block has finished."""
-        return self._task.done()
-
-    @property
     def is_current_task(self) -> bool:
         """True if the current task is the task that runs the body."""
         return self._task is asyncio.current_task()

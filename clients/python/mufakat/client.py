@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from ._client_base import TIMEOUT_SECONDS, ClientBase
 from ._working.run import DRAIN_SECONDS, Run
-from ._working.sigterm import listening
 from .backoff import Backoff
 from .caches import Cache
 from .locks import Lock
@@ -105,9 +104,7 @@ class Client(ClientBase):
             MufakatError: access to a queue was denied, or no node was reachable at the start.
             SystemExit: a job has called `sys.exit`.
         """
-        run = Run(self, self.workers, drain)
-        with listening(run):
-            await run.run()
+        await Run(self, self.workers, drain).run_until_sigterm()
 
 
 def connect(

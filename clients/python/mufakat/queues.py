@@ -16,7 +16,6 @@ from ._client_base import ClientBase
 from ._handler import Handler
 from ._values import BATCH_MAX, batches
 from ._working.run import DRAIN_SECONDS, Run
-from ._working.sigterm import listening
 from .backoff import Backoff
 from .messages import RETRY, Consumer, Draft, Message, Payload
 from .moves import Moving
@@ -324,6 +323,4 @@ class Worker(Generic[Arguments]):
 
     async def run(self, *, drain: float = DRAIN_SECONDS) -> None:
         """Like `Client.run`, for this worker only. With `mufakat.sync`, use `Client.run` instead."""
-        run = Run(self.queue.client, [self._handler], drain)
-        with listening(run):
-            await run.run()
+        await Run(self.queue.client, [self._handler], drain).run_until_sigterm()

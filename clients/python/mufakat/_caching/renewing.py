@@ -14,7 +14,7 @@ import sys
 import time
 from functools import partial
 
-from .._client_base import ClientBase, Holder
+from .._client_base import ClientBase, Holder, send_from_thread
 from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls, now_s
 from .._system_threads import start_thread
 from ..errors import MufakatError, Refused
@@ -101,16 +101,7 @@ class Renewal(Holder):
 
 def _stand_in(renewals: list[Renewal]) -> None:
     """Renews leases of one client until their functions have ended. Runs in a thread of its own."""
-
-    async def renew() -> None:
-        calls = renewals[0].client.new_calls()
-        try:
-            await asyncio.gather(*(each.renew(calls) for each in renewals))
-        finally:
-            await calls.nodes.close()
-
-    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-        runner.run(renew())
+    send_from_thread(renewals[0].client, lambda calls: asyncio.gather(*(each.renew(calls) for each in renewals)))
 
 
 def _take_vacancy() -> bool:

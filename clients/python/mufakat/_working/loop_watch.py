@@ -24,7 +24,7 @@ from types import FrameType
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from .._client_base import ClientBase
+from .._client_base import ClientBase, send_from_thread
 from .._connection.calls import Calls
 from .._system_threads import original, start_thread
 from ..errors import MufakatError
@@ -106,17 +106,9 @@ class LoopWatch:
             self._send(lambda calls: _in_batches(each.end_through(calls, seconds) for each in messages), seconds)
 
     def _send(self, requests: Callable[[Calls], Awaitable[None]], seconds: float | None = None) -> None:
-        async def send() -> None:
-            calls = self._client.new_calls()
-            try:
-                # The loop reports an unavailable cluster when it runs again.
-                with suppress(TimeoutError, MufakatError):
-                    await asyncio.wait_for(requests(calls), seconds)
-            finally:
-                await calls.nodes.close()
-
-        with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-            runner.run(send())
+        # The loop reports an unavailable cluster when it runs again.
+        with suppress(TimeoutError, MufakatError):
+            send_from_thread(self._client, lambda calls: asyncio.wait_for(requests(calls), seconds))
 
     def _kept(self) -> list[Message[Any]]:
         # `valuerefs` copies atomically. An iteration would fail if the loop added a message.

@@ -89,6 +89,10 @@ class Run:
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._stopping.set)
 
+    async def run_until_sigterm(self) -> None:
+        with sigterm.listening(self):
+            await self.run()
+
     async def run(self) -> None:
         try:
             with self._watch, ExitStack() as pools:
