@@ -8,6 +8,8 @@
 
 Celery's own handlers still run, so its log lines, signals and the result `NotRegistered` are unchanged. Their ack or
 reject has no effect, because the message is already settled.
+
+A worker can fail over to another kind of broker, so the handlers check the channel of each message.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 from weakref import ref
 
 import msgspec
@@ -23,6 +25,7 @@ from celery import signals
 
 from .._adapters import retry_unknown, undecodable
 from ..messages import Message, reason_of
+from .routing import RoutingChannel
 
 #: The errors of Celery's parsing. Other errors, such as those of a result backend, are not the message's fault.
 MALFORMED = (AttributeError, LookupError, TypeError, ValueError)
@@ -30,15 +33,6 @@ MALFORMED = (AttributeError, LookupError, TypeError, ValueError)
 End = Callable[[Message[Any]], Coroutine[Any, Any, object]]
 
 logger: logging.Logger = logging.getLogger("mufakat")
-
-
-@runtime_checkable
-class OurChannel(Protocol):
-    """The channel of `mufakat.celery`. A worker can fail over to another kind of broker."""
-
-    def settle(self, delivery_tag: str, end: End) -> None: ...
-
-    def note_failure(self, delivery_tag: str, reason: str) -> None: ...
 
 
 def keep_bad_messages(consumer: Any) -> None:
@@ -51,7 +45,7 @@ def keep_bad_messages(consumer: Any) -> None:
 
 
 def _settle(message: Any, end: End) -> None:
-    if isinstance(message.channel, OurChannel):
+    if isinstance(message.channel, RoutingChannel):
         message.channel.settle(message.delivery_tag, end)
 
 
@@ -82,7 +76,7 @@ class _LateHeaders(msgspec.Struct):
 
 
 def _receive(handle: Callable[[Any], Any], message: Any) -> Any:
-    if not isinstance(message.channel, OurChannel):
+    if not isinstance(message.channel, RoutingChannel):
         return handle(message)
     try:
         if len(msgspec.convert(message.headers, _LateHeaders).timelimit or (None, None)) != 2:
@@ -113,7 +107,7 @@ def _on_success(request: Any, result: Any, **options: Any) -> Any:
 
 
 def _on_task_received(request: Any, **_: Any) -> None:
-    if isinstance(request.message.channel, OurChannel):
+    if isinstance(request.message.channel, RoutingChannel):
         # A strong reference would form a cycle, which keeps each payload in memory until a garbage collection. The
         # pool refers to the request through its other callbacks.
         request.on_failure = partial(_call_with, _on_failure, ref(request))
