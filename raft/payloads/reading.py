@@ -7,19 +7,19 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import get_logger
 
 from ..core.types import NO_NODE, NodeId
 from ..disk import DiskClosed
 from ..errors import Overloaded, Stopping
-from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all
-from ..peer_messages import Transport
+from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
+from ..peer_messages import FETCH_BYTES_MAX, Transport
 from ..storage import DiskFull, payloads
 from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
 from ..yielding import in_slices
-from .fetching import Fetched, Sources
 from .keeper import PayloadNode, StartTask
 
 #: Pause between two attempts to restore the damaged payloads.
@@ -30,6 +30,45 @@ CLIENT_FETCH_SECONDS = 2.0
 CLIENT_READ_SECONDS = 1.0
 
 logger = get_logger("raft.payloads")
+
+
+class Fetched(NamedTuple):
+    #: The payloads that a peer has supplied, by key.
+    found: dict[int, bytes]
+    #: The peer and the key of each reply that reported a payload as missing or damaged.
+    unreadable: set[tuple[NodeId, int]]
+
+
+class Sources:
+    """The peers that one read, or one attempt to copy or restore payloads, asks in order.
+
+    A peer is dropped when a request to it fails. Otherwise a frozen peer would cost one timeout for each file.
+    """
+
+    def __init__(self, transport: Transport, peers: Iterable[NodeId], timeout_s: float | None = None) -> None:
+        self._transport = transport
+        self._peers = list(peers)
+        self._timeout_s = timeout_s
+
+    async def fetch(self, listed: Iterable[Listed]) -> Fetched:
+        fetched, wanted = Fetched({}, set()), list(listed)
+        for peer in tuple(self._peers):
+            try:
+                for group in in_groups(wanted, FETCH_BYTES_MAX):
+                    await self._ask(peer, group, fetched)
+            except (ConnectionError, TimeoutError):
+                self._peers.remove(peer)
+            wanted = [each for each in wanted if each[0] not in fetched.found]
+        return fetched
+
+    async def _ask(self, peer: NodeId, group: list[Listed], fetched: Fetched) -> None:
+        async with asyncio.timeout(self._timeout_s):
+            answers = await self._transport.fetch_payloads(peer, group)
+        for (key, ref), data in zip(group, answers, strict=False):
+            if data is None:
+                fetched.unreadable.add((peer, key))
+            elif ref_of(data) == ref:
+                fetched.found[key] = data
 
 
 class PayloadReader:

@@ -12,13 +12,16 @@ from __future__ import annotations
 import asyncio
 import socket
 from _thread import RLock
+from base64 import b64decode
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
+
+import msgspec
 
 import mufakat
 
@@ -27,7 +30,6 @@ from .._adapters import decoded, pause_after
 from .._arguments import seconds
 from ..errors import MufakatError
 from ..messages import END_SECONDS, Consumer
-from .envelope import checked_envelope
 
 #: Duration of one long poll.
 WAIT_SECONDS = 60.0
@@ -124,7 +126,7 @@ class Prefetcher:
 
         async def take(client: mufakat.Client) -> mufakat.Message[Any] | None:
             while (message := await client.queue(queue, visibility=self._visibility).take()) is not None:
-                if decoded(message, checked_envelope, client):
+                if decoded(message, _checked_envelope, client):
                     return message
             return None
 
@@ -177,7 +179,7 @@ class Prefetcher:
         except MufakatError as error:
             await pause_after(error, queue, client)
             return True
-        taken = [message for message in received if decoded(message, checked_envelope, client)]
+        taken = [message for message in received if decoded(message, _checked_envelope, client)]
         with self._lock:
             is_wanted = queue in self._wait_list
             if is_wanted:
@@ -192,3 +194,24 @@ class Prefetcher:
             visibility = None if self._visibility is None else seconds(self._visibility, "visibility", above=True)
             self._consumers[queue] = Consumer(client, queue, visibility, 0)
         return self._consumers[queue]
+
+
+class _Properties(msgspec.Struct):
+    delivery_info: dict[str, Any]
+    body_encoding: Literal["base64", ""] | None = None
+
+
+class _Envelope(msgspec.Struct, rename="kebab"):
+    properties: _Properties
+    body: Any = None
+    headers: dict[str, Any] | None = None
+    content_type: str | None = None
+    content_encoding: str | None = None
+
+
+def _checked_envelope(payload: Any) -> Any:
+    """Returns the payload, or raises if it lacks kombu's format. Any client can send other JSON to the queue."""
+    envelope = msgspec.convert(payload, _Envelope)
+    if envelope.body and envelope.properties.body_encoding:
+        b64decode(envelope.body.encode())
+    return payload
