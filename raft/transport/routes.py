@@ -20,6 +20,7 @@ on the client port, because a user may have confused the two ports.
 import hmac
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import TypeVar
 
 from aiohttp import web
 
@@ -88,6 +89,7 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
 #: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
+_Body = TypeVar("_Body")
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 logger = get_logger("raft.transport")
@@ -130,33 +132,27 @@ class PeerListener:
         raise ConnectionResetError
 
     async def call(self, request: web.Request) -> web.Response:
-        node = self._accepting_node(request)
+        node, claims = self._accepting_node(request)
         expected = _OPERATIONS.get(request.match_info["operation"])
         if expected is None:
             raise web.HTTPNotFound
-        try:
-            message = decode(await request.read())
-        except WireError as error:
-            raise self._unreadable(error) from error
+        message = await self._read(request, decode)
         if not isinstance(message, expected) or message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
             raise web.HTTPBadRequest(text=f"expected a {expected.__name__} with the sender's node id")
-        self._check_sender(request, node, message)
+        self._check_sender(node, claims, message)
         reply = await node.call(message, self._peers.timeouts.factor * REPLY_TIMEOUT_S)
         if reply is None:
             raise web.HTTPGatewayTimeout
         return self._answer(encode(reply))
 
     async def install_snapshot(self, request: web.Request) -> web.Response:
-        node = self._accepting_node(request)
-        try:
-            chunk = decode_chunk(await request.read())
-        except WireError as error:
-            raise self._unreadable(error) from error
+        node, claims = self._accepting_node(request)
+        chunk = await self._read(request, decode_chunk)
         if chunk.message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
-        self._check_sender(request, node, chunk.message)
+        self._check_sender(node, claims, chunk.message)
         try:
             reply = await node.snapshotter.receive(chunk)
         except (DiskClosed, OSError) as error:
@@ -165,42 +161,31 @@ class PeerListener:
         return self._answer(encode_chunk_reply(reply))
 
     async def serve_payloads(self, request: web.Request) -> web.Response:
-        node = self._accepting_node(request)
+        node, _ = self._accepting_node(request)
         try:
-            found = await node.payloads.serve(decode_fetch(await request.read()))
-        except WireError as error:
-            raise self._unreadable(error) from error
+            found = await node.payloads.serve(await self._read(request, decode_fetch))
         except RaftError as error:
             raise web.HTTPServiceUnavailable(text=str(error)) from error
         return self._answer(encode_fetch_reply(found))
 
     async def change_members(self, request: web.Request) -> web.Response:
-        node = self._accepting_node(request)
-        try:
-            change = decode_change(await request.read())
-        except WireError as error:
-            raise self._unreadable(error) from error
+        node, _ = self._accepting_node(request)
+        change = await self._read(request, decode_change)
         return self._answer(encode_change_reply(await node.membership.change_here(change)))
 
     async def start_transfer(self, request: web.Request) -> web.Response:
-        node = self._accepting_node(request)
-        try:
-            successor = decode_transfer(await request.read())
-        except WireError as error:
-            raise self._unreadable(error) from error
+        node, _ = self._accepting_node(request)
+        successor = await self._read(request, decode_transfer)
         return self._answer(encode_transfer_reply(leadership.start_transfer(node, successor)))
 
     async def inquire(self, request: web.Request) -> web.Response:
-        node = self._accepting_node(request)
+        node, _ = self._accepting_node(request)
         return self._answer(node.peers.answer_here(await request.read()))
 
     async def admit(self, request: web.Request) -> web.Response:
         peer, claims = self._authenticate(request)
         node = self._node(request)
-        try:
-            asked = decode_admission_request(await request.read())
-        except WireError as error:
-            raise self._unreadable(error) from error
+        asked = await self._read(request, decode_admission_request)
         if asked.node != peer:
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
@@ -276,8 +261,8 @@ class PeerListener:
                 self._maybe_learn_cluster(node, peer, claims)
         return True
 
-    def _accepting_node(self, request: web.Request) -> RaftNode:
-        """Returns this node's replica of the group in the URL. Raises an HTTP error if the sender is rejected."""
+    def _accepting_node(self, request: web.Request) -> tuple[RaftNode, PeerClaims]:
+        """Returns the replica that the URL names, and the sender's claims. Raises an HTTP error to reject it."""
         peer, claims = self._authenticate(request)
         node = self._node(request)
         if not self._accepts(node, peer, claims):
@@ -285,11 +270,10 @@ class PeerListener:
         if not node.admitted:
             raise web.HTTPServiceUnavailable(text="this node has not joined the group yet")
         self._maybe_learn_cluster(node, peer, claims)
-        return node
+        return node, claims
 
-    def _check_sender(self, request: web.Request, node: RaftNode, message: Message) -> None:
+    def _check_sender(self, node: RaftNode, claims: PeerClaims, message: Message) -> None:
         """Checks the sender again, because this node may have got its group while it read the request's body."""
-        claims = PeerClaims(request.headers)
         if not self._accepts(node, message.sender, claims):
             raise self._refusal(message.sender)
         trust.meet(node.core, message.sender, *claims.of(node.group), message)
@@ -341,9 +325,12 @@ class PeerListener:
         self.refused += 1
         return web.HTTPForbidden(text=f"{peer!r} is not a member, or has unexpected data")
 
-    def _unreadable(self, error: WireError) -> web.HTTPException:
-        self.refused += 1
-        return web.HTTPBadRequest(text=str(error))
+    async def _read(self, request: web.Request, decoder: Callable[[bytes], _Body]) -> _Body:
+        try:
+            return decoder(await request.read())
+        except WireError as error:
+            self.refused += 1
+            raise web.HTTPBadRequest(text=str(error)) from error
 
     def _answer(self, body: bytes) -> web.Response:
         return web.Response(body=body, content_type=CONTENT_TYPE, headers=self._peers.identity.answer_headers())
