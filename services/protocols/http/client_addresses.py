@@ -4,7 +4,7 @@ import hmac
 from asyncio import BaseTransport
 from collections.abc import Mapping
 
-from aiohttp import hdrs
+from aiohttp import hdrs, web
 from multidict import istr
 
 from mufakat_server.common.hosts import is_loopback, is_neighbour, split_authority
@@ -28,6 +28,11 @@ def client_of(headers: Mapping[str, str], secret: str) -> str | None:
         return None
     address = header.partition(" ")[0]
     return address if hmac.compare_digest(header, signed(address, secret)) else None
+
+
+def client_address(request: web.Request, secret: str) -> str | None:
+    """Like `request.remote`, but returns the client's address instead of that of a relaying node."""
+    return client_of(request.headers, secret) or request.remote
 
 
 def authority_of(headers: Mapping[str, str], transport: BaseTransport | None, settings: Settings) -> str:

@@ -11,7 +11,7 @@ from mufakat_server.common.net.tls import Tls
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.services.base.api.errors import refused
 
-from .client_addresses import AUTHORITY_HEADER, CLIENT_HEADER, authority_of, client_of, signed
+from .client_addresses import AUTHORITY_HEADER, CLIENT_HEADER, authority_of, client_address, signed
 
 #: A node relays a request for a group that it does not host if the path begins with this prefix.
 RELAY_PREFIX = "/relay"
@@ -53,7 +53,7 @@ class Relaying:
     def headers(self, request: web.Request) -> dict[str, str]:
         """Returns the headers that describe the client. The target node checks the client's token again."""
         secret = self._settings.cluster_secret
-        client = client_of(request.headers, secret) or request.remote or ""
+        client = client_address(request, secret) or ""
         headers: dict[str, str] = {
             CLIENT_HEADER: signed(client, secret),
             AUTHORITY_HEADER: authority_of(request.headers, request.transport, self._settings),

@@ -8,7 +8,8 @@ client disconnects, the relay disconnects too, and the target node cancels the o
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from functools import partial
 
 import aiohttp
@@ -59,12 +60,8 @@ class RequestRelay:
             async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout()) as session:
                 origin = await self._find(session, group)
                 try:
-                    async with asyncio.timeout(None) as timeout:
-                        probing = asyncio.create_task(self._probe(session, origin, timeout), name="probe a node")
-                        try:
-                            return await self._forward(session, origin, request)
-                        finally:
-                            probing.cancel()
+                    async with self._probing(session, origin):
+                        return await self._forward(session, origin, request)
                 except _CONNECTION_ERRORS as error:
                     if request.writer.output_size:
                         # The response has begun, so only a closed connection can report the failure.
@@ -105,6 +102,15 @@ class RequestRelay:
                 return response.status
         except _CONNECTION_ERRORS:
             return None
+
+    @asynccontextmanager
+    async def _probing(self, session: aiohttp.ClientSession, origin: str) -> AsyncIterator[None]:
+        async with asyncio.timeout(None) as timeout:
+            probing = asyncio.create_task(self._probe(session, origin, timeout), name="probe a node")
+            try:
+                yield
+            finally:
+                probing.cancel()
 
     async def _probe(self, session: aiohttp.ClientSession, origin: str, timeout: asyncio.Timeout) -> None:
         """Makes `timeout` expire when the target node stops responding, or when this node shuts down."""

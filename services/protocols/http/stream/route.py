@@ -25,7 +25,7 @@ from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.cache.request_limits import body_bytes_of
 
-from ..client_addresses import client_of
+from ..client_addresses import client_address
 from ..guard import token_of
 from ..relaying import Relaying
 from .intake import ENVELOPE_BYTES_MAX
@@ -110,7 +110,7 @@ class Streams:
         # Read the token before the first await. If it were revoked meanwhile, None would give the stream all rights.
         token = token_of(request.headers, self._context.tokens)
         await socket.prepare(request)
-        asked_from = client_of(request.headers, self._context.settings.cluster_secret) or request.remote
+        asked_from = client_address(request, self._context.settings.cluster_secret)
         stream = Stream(self._context, request, socket, token, self._find, asked_from)
         self._streams[stream] = None
         try:
