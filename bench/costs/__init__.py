@@ -1,1 +1,1 @@
-"""Benchmarks of individual costs: memory, startup, snapshots, cache coherence, idle streams, the Python library."""
+"""Benchmarks of individual costs: memory, log entries, scripts, snapshots and cache coherence."""
