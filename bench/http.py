@@ -1,10 +1,12 @@
-"""Builds HTTP/1.1 requests and splits responses as raw bytes, for the systems that use HTTP."""
+"""Builds HTTP/1.1 requests and splits responses as raw bytes for a load. `fetch` sends single requests."""
 
 from collections.abc import Generator
 from functools import cache
+from urllib.request import Request, urlopen
 
 from bench.users import Address, Refused
 
+STATUS_SECONDS_MAX = 30
 _HEAD_END = b"\r\n\r\n"
 
 
@@ -44,3 +46,10 @@ def ask(request: bytes) -> Generator[bytes, bytes, bytes]:
 def refusal(answer: bytes) -> Refused:
     """Builds the error from the last line of the response, which is the body of a JSON response."""
     return Refused(answer.rstrip().rpartition(b"\n")[2].decode(errors="replace"))
+
+
+def fetch(address: Address, path: str, body: bytes | None = None, seconds_max: float = STATUS_SECONDS_MAX) -> bytes:
+    """Sends a GET request, or a POST request if there is a body. Blocks, and returns the body of the response."""
+    request = Request("http://{}:{}".format(*address) + path, body, {"Content-Type": "application/json"})
+    with urlopen(request, timeout=seconds_max) as response:
+        return bytes(response.read())

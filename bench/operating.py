@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-from urllib.request import Request, urlopen
 
 from bench.cpu_time import seconds_used
+from bench.http import fetch
 from bench.nodes import Nodes
 from bench.systems.mufakat import check
 from bench.users import Address
@@ -23,9 +23,7 @@ _IDLE_SHARE = 0.15
 def ask(address: Address, path: str, body: object = None) -> Any:
     """Sends a GET request, or a POST request if there is a body. Raises `Refused` or OSError."""
     data = None if body is None else json.dumps(body).encode()
-    request = Request("http://{}:{}".format(*address) + path, data, {"Content-Type": "application/json"})
-    with urlopen(request, timeout=STEP_SECONDS_MAX) as response:
-        return json.loads(check(response.read()))
+    return json.loads(check(fetch(address, path, data, STEP_SECONDS_MAX)))
 
 
 def replace(nodes: Nodes, follower: int) -> float:

@@ -7,10 +7,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
-from urllib.request import Request, urlopen
 
 from bench.cpu_time import listeners
+from bench.http import fetch
 from bench.nodes import Nodes
 from bench.scenarios import OURS
 from bench.systems.etcd import Etcd, leads, status_of
@@ -18,7 +17,6 @@ from bench.systems.mufakat import free_addresses
 from bench.users import Address
 
 NODES = 3
-STATUS_SECONDS_MAX = 30
 
 
 class Cluster(ABC):
@@ -55,17 +53,17 @@ class MufakatCluster(Cluster):
         return b'{"key":"%b","val":"%b"}' % (key, value)
 
     def terms(self) -> int:
-        nodes = [_ask(address, "/status")["groups"] for address in self.addresses]
+        nodes = [json.loads(fetch(address, "/status"))["groups"] for address in self.addresses]
         return sum(max(node[group]["term"] for node in nodes) for group in nodes[0])
 
     def leads(self, address: Address) -> bool:
-        status = _ask(address, "/status")
+        status = json.loads(fetch(address, "/status"))
         return bool(status["groups"][self.group]["leader"] == status["id"])
 
     def share(self, key: bytes) -> None:
-        _ask(self.addresses[0], self.write_path, self.write_body(key, b"x"))
+        fetch(self.addresses[0], self.write_path, self.write_body(key, b"x"))
         for address in self.addresses:
-            _ask(address, "/cache/get", b'{"key":"%b"}' % key)
+            fetch(address, "/cache/get", b'{"key":"%b"}' % key)
 
 
 class QueueCluster(MufakatCluster):
@@ -118,9 +116,3 @@ def process_at(address: Address) -> int:
     """Returns the id of the child process that listens on this address. Other processes must get no signals."""
     (process,) = set(listeners([address])) & set(map(int, Path("/proc/thread-self/children").read_text().split()))
     return process
-
-
-def _ask(address: Address, path: str, body: bytes | None = None) -> Any:
-    request = Request("http://{}:{}".format(*address) + path, body, {"Content-Type": "application/json"})
-    with urlopen(request, timeout=STATUS_SECONDS_MAX) as response:
-        return json.load(response)

@@ -6,19 +6,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.request import urlopen
 
+from bench.http import fetch
 from bench.native import program
 from bench.scenarios import ETCD
 from bench.systems.programs import FIRST_PORT, running, wait_until
 from bench.users import Address
 
-STATUS_SECONDS_MAX = 30
-
 
 def status_of(address: Address) -> Any:
-    with urlopen("http://{}:{}/v3/maintenance/status".format(*address), b"{}", STATUS_SECONDS_MAX) as response:
-        return json.load(response)
+    return json.loads(fetch(address, "/v3/maintenance/status", b"{}"))
 
 
 def leads(address: Address) -> bool:

@@ -9,7 +9,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import MappingProxyType
 from typing import Any
-from urllib.request import urlopen
 
 from bench import http
 from bench.checkout import HERE, code_path, programs
@@ -23,7 +22,6 @@ from mufakat_server.services.tools.launcher.processes import is_port_free
 
 #: Range (start, stop, step) in which to search for the first port of a cluster.
 _PORTS = (18_700, 20_700, 10)
-_STATUS_SECONDS_MAX = 30
 
 ALL_GROUPS = ("lock", "queue", "cache")
 #: The Raft group that handles each operation.
@@ -115,8 +113,7 @@ class Mufakat:
 
 
 def _groups_at(address: Address) -> Any:
-    with urlopen("http://{}:{}/status".format(*address), timeout=_STATUS_SECONDS_MAX) as answer:
-        return json.load(answer)["groups"]
+    return json.loads(http.fetch(address, "/status"))["groups"]
 
 
 def _is_raised(address: Address) -> bool:
@@ -145,8 +142,7 @@ def leader_first(addresses: Sequence[Address], work: str) -> tuple[Address, ...]
 
     def has_leader() -> bool:
         nonlocal leader
-        with urlopen("http://{}:{}/health".format(*addresses[0])) as answer:
-            leader = json.load(answer)["groups"][GROUPS[work]]["leader"]
+        leader = json.loads(http.fetch(addresses[0], "/health"))["groups"][GROUPS[work]]["leader"]
         return bool(leader)
 
     # The previous load may have caused an election.

@@ -9,8 +9,8 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from urllib.request import urlopen
 
+from bench.http import fetch
 from bench.native import program
 from bench.scenarios import NATS
 from bench.systems.programs import FIRST_PORT, running, wait_until
@@ -21,8 +21,7 @@ _ROUTE, _MONITOR = 1, 2
 
 
 def _is_ready(port: int) -> bool:
-    with urlopen(f"http://127.0.0.1:{port + _MONITOR}/healthz", timeout=3) as response:
-        return bool(json.load(response)["status"] == "ok")
+    return bool(json.loads(fetch(("127.0.0.1", port + _MONITOR), "/healthz", seconds_max=3))["status"] == "ok")
 
 
 class Nats:
