@@ -4,7 +4,7 @@ In each round, the systems run one after another, each as a new cluster that has
 reversed every round, so a drift of the host affects all systems.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from subprocess import SubprocessError
 from typing import cast
 
@@ -49,30 +49,37 @@ def by_cluster(cases: Iterable[Case]) -> list[list[Case]]:
 
 
 def measure(section: Section, cases: Sequence[Case] = CASES) -> None:
-    run(_measure(section, cases, section.effort.rounds, section.effort.seconds))
+    _measure(section, cases, section.effort.rounds, section.effort.seconds)
 
 
 def measure_peers(section: Section, cases: Iterable[Case] = (*WANTED, *FIXED_RATES)) -> None:
-    run(_measure(section, with_peers(cases), section.effort.rounds, section.effort.native_seconds))
+    _measure(section, with_peers(cases), section.effort.rounds, section.effort.native_seconds)
 
 
 def measure_sustained(section: Section) -> None:
-    run(_measure(section, with_peers(SUSTAINED), section.effort.restarts, section.effort.sustained_seconds))
+    _measure(section, with_peers(SUSTAINED), section.effort.restarts, section.effort.sustained_seconds)
 
 
-async def _measure(section: Section, all_cases: Iterable[Case], rounds: int, seconds: float) -> int:
-    """Records a failure of one system as a problem, and continues with the next system."""
-    clusters = by_cluster(all_cases)
+def _measure(section: Section, all_cases: Iterable[Case], rounds: int, seconds: float) -> None:
+    clusters = {f"{cases[0].system}, {len(cases)} cases": cases for cases in by_cluster(all_cases)}
+
+    async def measure_cluster(cases: list[Case]) -> None:
+        system = SYSTEMS[cases[0].system]
+        with system.running(cases[0].nodes) as addresses:
+            for case in cases:
+                section.points.append(await measure_case(system, addresses, case, seconds))
+
+    in_rounds(section, rounds, list(clusters), lambda name: run(measure_cluster(clusters[name])))
+
+
+def in_rounds(section: Section, rounds: int, names: Sequence[str], measure_one: Callable[[str], object]) -> None:
+    """Measures each named cluster once per round. Records a failure as a problem, and continues with the next."""
     for number in range(rounds):
-        for cases in reversed(clusters) if number % 2 else clusters:
-            system = SYSTEMS[cases[0].system]
-            title = f"round {number + 1} of {rounds}: {system.name}"
-            print(f"  {title}, {len(cases)} cases", flush=True)
+        for name in reversed(names) if number % 2 else names:
+            title = f"round {number + 1} of {rounds}: {name}"
+            print(f"  {title}", flush=True)
             try:
-                with system.running(cases[0].nodes) as addresses:
-                    for case in cases:
-                        section.points.append(await measure_case(system, addresses, case, seconds))
+                measure_one(name)
             except FAILURES as error:
                 section.problems.append(f"{title}: {error}")
                 print(f"  failed: {error}", flush=True)
-    return 0

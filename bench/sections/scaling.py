@@ -4,38 +4,35 @@ Nodes that share a few processors take CPU time from each other, so a larger clu
 therefore gets the same small CPU quota, which stands for a machine of its own.
 """
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import product
+from pathlib import Path
 
-from bench.cpu_quota import limited
 from bench.measure import measure_native
 from bench.results import Point, Section
 from bench.scenarios import ALL_SERVICES, CPU_QUOTA, SCALING_SETUPS, SCALING_USERS, SCALING_WORKS, Case, scaling_case
-from bench.sections.load import FAILURES
+from bench.sections.load import in_rounds
 from bench.systems import LOCK_CYCLE, SEND, WRITE
 from bench.systems.mufakat import ALL_GROUPS, GROUPS, Mufakat
+from bench.systems.programs import Missing
 from bench.users import Address
 
 #: The name of a Raft group -> the addresses of its nodes.
 Cluster = Mapping[str, Sequence[Address]]
 
 _PARTS = (WRITE, LOCK_CYCLE, SEND)
+_CONTROL_GROUPS = Path("/sys/fs/cgroup")
+#: With the usual 100 ms, a small quota would stop a node for longer than a heartbeat.
+_PERIOD_US = 20_000
 
 
 def measure(section: Section) -> None:
-    rounds, setups = section.effort.restarts, list(SCALING_SETUPS)
-    for number in range(rounds):
-        for setup in reversed(setups) if number % 2 else setups:
-            title = f"round {number + 1} of {rounds}: {setup}"
-            print(f"  {title}", flush=True)
-            try:
-                _measure_setup(section, setup)
-            except FAILURES as error:
-                section.problems.append(f"{title}: {error}")
-                print(f"  failed: {error}", flush=True)
+    in_rounds(section, section.effort.restarts, list(SCALING_SETUPS), partial(_measure_setup, section))
 
 
 def _measure_setup(section: Section, setup: str) -> None:
@@ -54,8 +51,34 @@ def _running(count: int, is_separated: bool) -> Iterator[Cluster]:
             nodes = stack.enter_context(Mufakat().started(count, groups))
             cluster |= dict.fromkeys(groups, nodes.addresses)
             for process in nodes.processes:
-                stack.enter_context(limited(process.pid, CPU_QUOTA))
+                stack.enter_context(_limited(process.pid, CPU_QUOTA))
         yield cluster
+
+
+@contextmanager
+def _limited(process: int, processors: float) -> Iterator[None]:
+    """Gives a process its own control group with this quota. Raises `Missing` if the user may not create one."""
+    is_version_2 = (_CONTROL_GROUPS / "cgroup.controllers").exists()
+    top = _CONTROL_GROUPS if is_version_2 else _CONTROL_GROUPS / "cpu"
+    group, quota_us = top / f"mufakat-bench-{os.getpid()}-{process}", round(processors * _PERIOD_US)
+    settings = (
+        {"cpu.max": f"{quota_us} {_PERIOD_US}"}
+        if is_version_2
+        else {"cpu.cfs_period_us": _PERIOD_US, "cpu.cfs_quota_us": quota_us}
+    )
+    try:
+        group.mkdir()
+    except OSError as error:
+        raise Missing(f"a CPU quota needs root, and write access to {top}: {error}") from error
+    try:
+        for name, value in {**settings, "cgroup.procs": process}.items():
+            (group / name).write_text(str(value))
+        yield
+    finally:
+        # Only an empty group can be removed.
+        with suppress(ProcessLookupError):
+            (top / "cgroup.procs").write_text(str(process))
+        group.rmdir()
 
 
 def _measure(cluster: Cluster, case: Case, seconds: float) -> Point:
