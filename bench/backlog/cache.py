@@ -11,13 +11,13 @@ from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
 from statistics import median
-from urllib.request import urlopen
 
 from bench.backlog.clusters import leader, restart, start, status, stopping, temporary_home
 from bench.backlog.figures import Figures, listed, say
 from bench.backlog.probes import MIB, anonymous_mib, memory_peaks
 from bench.backlog.traffic import Progress
 from bench.checkout import HERE, code_path, programs, temporary_worktree
+from bench.http import fetch
 from bench.nodes import Nodes
 from bench.operating import STEP_SECONDS_MAX, ask, join, wait_for, wait_idle
 from bench.systems.mufakat import free_addresses
@@ -166,7 +166,7 @@ def _install(figures: Figures, nodes: Nodes, keys: int) -> None:
 
     wait_for(is_dropped, "the leader to drop its log")
     last = status(nodes, leading)["last_index"]
-    with memory_peaks(nodes.processes) as peaks:
+    with memory_peaks(lambda: nodes.processes) as peaks:
         nodes.signal(follower, signal.SIGCONT)
         wait_for(lambda: status(nodes, follower)["applied_index"] >= last, "the follower to catch up")
         wait_idle(nodes)
@@ -179,8 +179,8 @@ def _install(figures: Figures, nodes: Nodes, keys: int) -> None:
 
 
 def _snapshots_received(address: Address) -> float:
-    with urlopen("http://{}:{}/metrics".format(*address), timeout=STEP_SECONDS_MAX) as response:
-        return float(re.findall(rb"\nmufakat_snapshots_received_total\S* (\S+)", response.read())[0])
+    metrics = fetch(address, "/metrics", seconds_max=STEP_SECONDS_MAX)
+    return float(re.findall(rb"\nmufakat_snapshots_received_total\S* (\S+)", metrics)[0])
 
 
 def _check_keys(address: Address, keys: int) -> None:

@@ -60,7 +60,7 @@ def measure(figures: Figures, mib: int | None) -> None:
 @contextmanager
 def _step(figures: Figures, nodes: Nodes, name: str) -> Iterator[None]:
     say(f"Step: {name}.")
-    with memory_peaks(nodes.processes) as peaks:
+    with memory_peaks(lambda: nodes.processes) as peaks:
         yield
     figures.at_most(f"peak memory of each node (RssAnon): {name}", peaks, MEMORY_MIB_MAX, "MiB")
 
@@ -131,7 +131,7 @@ def _run_commands(commands: Sequence[Sequence[str]]) -> tuple[list[float], str]:
             process = subprocess.Popen([str(MUFAKAT), *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)
-        peaks = stack.enter_context(memory_peaks(processes))
+        peaks = stack.enter_context(memory_peaks(lambda: processes))
         for process in processes:
             output += process.communicate(timeout=STEP_SECONDS_MAX)[0].decode()
             if process.returncode:

@@ -2,7 +2,7 @@
 
 import os
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from subprocess import Popen
@@ -24,15 +24,15 @@ def anonymous_mib(processes: Processes) -> list[float]:
 
 
 @contextmanager
-def memory_peaks(processes: Processes) -> Iterator[list[float]]:
+def memory_peaks(processes: Callable[[], Processes]) -> Iterator[list[float]]:
     """Yields the highest sample of `anonymous_mib` for each position. A restart may replace a process meanwhile."""
-    peaks, ended = anonymous_mib(processes), threading.Event()
+    peaks, ended = anonymous_mib(processes()), threading.Event()
 
     def sample() -> None:
         is_last = False
         while not is_last:
             is_last = ended.wait(_SAMPLE_SECONDS)
-            peaks[:] = map(max, peaks, anonymous_mib(processes))
+            peaks[:] = map(max, peaks, anonymous_mib(processes()))
 
     thread = threading.Thread(target=sample, name="sample the memory")
     thread.start()

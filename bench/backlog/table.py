@@ -26,7 +26,7 @@ def measure(figures: Figures, mib: int | None) -> None:
     with queue_nodes() as nodes:
         start(nodes)
         say(f"Disk writes are those of the whole block device of {nodes.home}, divided by the three nodes.")
-        with memory_peaks(nodes.processes) as peaks:
+        with memory_peaks(lambda: nodes.processes) as peaks:
             _phase(figures, nodes, "filling", lambda: run(fill(nodes.addresses, messages, clients=8, batch=10)))
             _phase(figures, nodes, "other traffic", lambda: run(_other_traffic(nodes)))
         figures.at_most("memory of each node (RssAnon), peak", peaks, MEMORY_MIB_MAX, "MiB")

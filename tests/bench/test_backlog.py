@@ -1,8 +1,11 @@
 """Tests that the backlog benchmark notices lost messages and missed targets, and that it runs on real nodes."""
 
+import os
+from types import SimpleNamespace
+
 import pytest
 
-from bench.backlog import table
+from bench.backlog import large, table
 from bench.backlog.figures import Figures
 from bench.backlog.traffic import PAYLOAD_BYTES, Received, payload
 from tests.tiers import needs_proc
@@ -38,3 +41,13 @@ def test_the_table_is_measured_on_real_nodes(monkeypatch):
     measured = {what: shown for what, shown, _, _ in figures.rows}
     assert measured["filling: messages"].startswith("104 in ")
     assert sum(bool(wanted) for _, _, wanted, _ in figures.rows) == 6
+
+
+def test_the_peak_memory_includes_a_node_that_starts_during_the_step(monkeypatch):
+    monkeypatch.setattr(large, "MEMORY_MIB_MAX", 1)
+    figures, nodes = Figures(), SimpleNamespace(processes=[None])
+
+    with large._step(figures, nodes, "start"):
+        nodes.processes = [SimpleNamespace(pid=os.getpid())]
+
+    assert figures.is_any_missed
