@@ -3,7 +3,7 @@
 import http.client
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Self
@@ -33,6 +33,7 @@ class Node:
         address: The client address that `environ` gives the node.
         log: The node appends its output to this file. Default: the output of this process.
         popen: Creates the process.
+        start_seconds_max: The time limit of the `with` block's wait.
     """
 
     def __init__(
@@ -42,15 +43,17 @@ class Node:
         environ: Mapping[str, str],
         log: Path | None = None,
         popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen,
+        start_seconds_max: float = START_SECONDS_MAX,
     ) -> None:
         self.host, self.port = address
         self.log = log
+        self._start_seconds_max = start_seconds_max
         with log.open("ab") if log else nullcontext() as output:
             self.process = popen([*command, "serve"], env=environ, stdout=output, stderr=output)
 
     def __enter__(self) -> Self:
         try:
-            self.wait_ready()
+            self.wait_ready(self._start_seconds_max)
         except BaseException:
             self.kill()
             raise
@@ -78,3 +81,10 @@ class Node:
     def _describe(self, problem: str) -> str:
         lines = self.log.read_text("utf-8", "replace").splitlines() if self.log else []
         return "\n".join([f"The node at {self.host}:{self.port} {problem}.", *lines[-LOG_LINES_SHOWN:]])
+
+
+def wait_all_ready(nodes: Iterable[Node], seconds_max: float = START_SECONDS_MAX) -> None:
+    """Like `Node.wait_ready`, with one time limit for all nodes together."""
+    give_up = time.monotonic() + seconds_max
+    for node in nodes:
+        node.wait_ready(give_up - time.monotonic())

@@ -4,12 +4,11 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.node import Node
+from bench.node import Node, wait_all_ready
 from bench.users import Address
 
 READY_WITHIN_S = 60
@@ -89,9 +88,8 @@ class Nodes:
 
     def wait_ready(self, numbers: Sequence[int] | None = None, seconds_max: float = READY_WITHIN_S) -> None:
         """Waits until the given nodes (default: all) are ready. Raises like `Node.wait_ready`."""
-        give_up = time.monotonic() + seconds_max
-        for number in range(len(self.ids)) if numbers is None else numbers:
-            self._nodes[number].wait_ready(give_up - time.monotonic())
+        numbers = range(len(self.ids)) if numbers is None else numbers
+        wait_all_ready([self._nodes[number] for number in numbers], seconds_max)
 
     def signal(self, number: int, sent: signal.Signals) -> None:
         self._nodes[number].process.send_signal(sent)

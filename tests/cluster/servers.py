@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from bench.node import START_SECONDS_MAX, Node
+from bench.node import START_SECONDS_MAX, Node, wait_all_ready
 from tests.cluster.tools import COMMAND, ask, free_node_port, node_environ, start_node, wait_until
 
 ADMIN = "a-token-of-the-admin-0123"
@@ -56,8 +56,7 @@ class Servers:
             shutil.rmtree(self.folder / id)
 
     def wait_ready(self, *ids: str) -> None:
-        for id in ids:
-            self.nodes[id].wait_ready()
+        wait_all_ready(self.nodes[id] for id in ids)
 
     def wait_logs(self, id: str, text: str) -> None:
         log = self.folder / f"{id}.log"

@@ -37,6 +37,7 @@ def start(folder: Path, prepare: Callable[[], object] | None = None, *, port: in
         port or free_node_port(),
         log=folder / "node.log",
         popen=partial(subprocess.Popen, preexec_fn=prepare) if prepare else forks.popen,
+        start_seconds_max=60,
         cluster_secret=SECRET,
         data_dir=folder / "data",
         log_format="json",

@@ -22,7 +22,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from bench.node import Node
+from bench.node import START_SECONDS_MAX, Node
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.tools.launcher.backends.backend import Backend
 from mufakat_server.services.tools.launcher.backends.local import SERVE_COMMAND
@@ -195,10 +195,18 @@ def node_environ(**settings: object) -> dict[str, str]:
     return {"PATH": os.environ["PATH"], **NO_PUBLIC_CAS, **variables}
 
 
-def start_node(port: int, *, command=COMMAND, log: Path | None = None, popen=forks.popen, **settings: object) -> Node:
+def start_node(
+    port: int,
+    *,
+    command=COMMAND,
+    log: Path | None = None,
+    popen=forks.popen,
+    start_seconds_max: float = START_SECONDS_MAX,
+    **settings: object,
+) -> Node:
     """Starts a node without the launcher. By default, it is the only node of its cluster."""
     environ = node_environ(**{"cluster": f"node1=127.0.0.1:{port}", **settings})
-    return Node(command, ("127.0.0.1", port), environ, log, popen)
+    return Node(command, ("127.0.0.1", port), environ, log, popen, start_seconds_max)
 
 
 @contextmanager

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.tools import call, free_node_port, start_node
+from tests.cluster.tools import call
+from tests.helpers import WITHIN_SECONDS
 from tests.released import NEWEST, since
-from tests.released.checkout import check_out, command_of
+from tests.released.checkout import check_out, released_node
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -62,10 +63,8 @@ def test_released_library_works_with_new_nodes(release, node, tmp_path):
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_new_library_works_with_released_nodes(release, tmp_path):
-    check_out(release, old := tmp_path / "old")
-    port = free_node_port()
-    with start_node(port, command=command_of(old), node_id="node1", data_dir=tmp_path / "data"):
+    with released_node(release, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
         # This shows that the node runs the checkout. The route exists from 0.2.0 on.
-        assert (call(port, "/cache/renew", {})[0] == 404) == (release in since("a6f0564", through="8ce8e026"))
+        assert (call(node.port, "/cache/renew", {})[0] == 404) == (release in since("a6f0564", through="8ce8e026"))
 
-        assert not run_program(f"http://127.0.0.1:{port}", "key").is_relative_to(old)
+        assert not run_program(f"http://127.0.0.1:{node.port}", "key").is_relative_to(tmp_path)

@@ -22,11 +22,11 @@ from mufakat_cli.bench.workloads.workload import Plan
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.errors import CommandFailed
-from tests.cluster.tools import ask, free_node_port, single_node, start_node, wait_raised, wait_until
+from tests.cluster.tools import ask, single_node, wait_raised, wait_until
 from tests.helpers import serving
 from tests.library.adapters import MUFAKAT
 from tests.released import since
-from tests.released.checkout import check_out, command_of
+from tests.released.checkout import released_node
 
 TOKENS = "admin:admin-token,reader:reader-token,client:client-token,client name=team prefix=team: token=team-token"
 ADMIN = {"Authorization": "Bearer admin-token"}
@@ -361,13 +361,11 @@ async def test_a_cache_with_an_unknown_usage_is_not_loaded(faulty, port):
 @pytest.mark.nightly
 @pytest.mark.parametrize("release", since("fc3f489"))
 def test_released_nodes_can_be_loaded(release, tmp_path: Path):
-    check_out(release, old := tmp_path / "old")
-    port = free_node_port()
-    with start_node(port, command=command_of(old), node_id="node1", data_dir=tmp_path / "data"):
+    with released_node(release, tmp_path) as node:
         # The oldest release does not show how full its cache is, and cannot delete a queue.
         services = ("lock", "queue") if release == "fc3f489" else ("lock", "queue", "cache")
 
-        result = bench(port, *services, "--seconds", "1.5")
+        result = bench(node.port, *services, "--seconds", "1.5")
 
         assert (0, len(services)) == (result.exit_code, result.stdout.count("none lost")), result.output
-        assert ("need an upgrade" in result.stdout) if release == "fc3f489" else is_empty(port)
+        assert ("need an upgrade" in result.stdout) if release == "fc3f489" else is_empty(node.port)
