@@ -21,10 +21,12 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from bench.node import Node, wait_all_ready
 from tests.cluster.tools import start_node
 from tests.released.checkout import command_of
 from tests.released.data.logs.cache_version_9 import key_tag
@@ -63,34 +65,32 @@ async def ask_redis(commands: list[str]) -> list[Any]:
     return await replies(await RedisClient.connect(REDIS_PORT), commands)
 
 
-class Cluster:
-    """Runs three nodes of the release in `checkout`."""
-
-    def __init__(self, checkout: Path, folder: Path, snapshot_entries: str) -> None:
-        cluster = ",".join(f"{node}=127.0.0.1:{PORT + number}" for number, node in enumerate(NODES))
-        self._nodes = [
-            start_node(
+@contextlib.contextmanager
+def running_nodes(checkout: Path, folder: Path, snapshot_entries: str) -> Iterator[None]:
+    """Runs three nodes of the release in `checkout`. Kills all at once, so that no node shuts down gracefully."""
+    cluster = ",".join(f"{node}=127.0.0.1:{PORT + number}" for number, node in enumerate(NODES))
+    nodes: list[Node] = []
+    try:
+        for number, id in enumerate(NODES):
+            node = start_node(
                 PORT + number,
                 command=command_of(checkout.resolve()),
                 log_level="error",
                 cluster=cluster,
                 cluster_secret="0123456789abcdef0",
-                node_id=node,
-                data_dir=folder / node,
+                node_id=id,
+                data_dir=folder / id,
                 snapshot_entries=snapshot_entries,
                 redis_port=REDIS_PORT + number,
                 listen_host="127.0.0.1",
             )
-            for number, node in enumerate(NODES)
-        ]
-        for node in self._nodes:
-            node.wait_ready()
-
-    def kill(self) -> None:
-        """Kills all nodes at once, so that no node shuts down gracefully."""
-        for node in self._nodes:
+            nodes.append(node)
+        wait_all_ready(nodes)
+        yield
+    finally:
+        for node in nodes:
             node.process.kill()
-        for node in self._nodes:
+        for node in nodes:
             node.process.wait()
 
 
@@ -251,8 +251,8 @@ def looked(path: str, **query: Any) -> Answer:
 def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> None:
     with tempfile.TemporaryDirectory() as name, socket.socket() as subscriber:
         folder = Path(name)
-        cluster, filling = Cluster(checkout, folder, snapshot_entries), Filling()
-        try:
+        filling = Filling()
+        with running_nodes(checkout, folder, snapshot_entries):
             filling.queues()
             filling.cache()
             filling.locks()
@@ -265,8 +265,6 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
                 (folder / f"{group}.backup").write_bytes(ask("n1", "/admin/backup", group=group)[1])
             held = picture(looked)
             held["redis"] = list(zip(READS, asyncio.run(ask_redis(READS)), strict=True))
-        finally:
-            cluster.kill()
         state = {"release": release, "wall_us": time.time_ns() // 1000, "keyed": filling.keyed, **held}
         (folder / STATE).write_text(json.dumps(state, indent=1), encoding="utf-8")
         data = io.BytesIO()
