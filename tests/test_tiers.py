@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,14 @@ MODULES = {
 }
 
 
+def run_pytest(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    """Runs the tests of the folder with `selection` as the only plugin."""
+    shutil.copy(selection.__file__, folder)
+    command = [sys.executable, "-m", "pytest", "-p", "selection", "--disable-warnings", *options]
+    environ = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONWARNINGS": "ignore"}
+    return subprocess.run(command, cwd=folder, env=environ, stdout=subprocess.PIPE, text=True)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("tier", "tests"),
@@ -29,24 +38,20 @@ def test_a_tier_runs_only_its_own_tests(tier, tests, tmp_path):
     (tmp_path / "slow").mkdir()
     for name, text in MODULES.items():
         (tmp_path / name).write_text(f"import pytest\n{text}")
-    shutil.copy(selection.__file__, tmp_path)
-    command = [sys.executable, "-m", "pytest", "-p", "selection", "--tier", tier, "--collect-only", "-qs"]
-    environ = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONWARNINGS": "ignore"}
 
-    printed = subprocess.check_output([*command, "--disable-warnings"], cwd=tmp_path, env=environ, text=True)
+    done = run_pytest(tmp_path, "--tier", tier, "--collect-only", "-qs")
 
-    assert [line.partition("::test_")[2] for line in printed.splitlines() if "::" in line] == tests
-    assert ("imported slow" in printed) == (tier != "main")
+    assert done.returncode == 0
+    assert [line.partition("::test_")[2] for line in done.stdout.splitlines() if "::" in line] == tests
+    assert ("imported slow" in done.stdout) == (tier != "main")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("body", "code"), [("pass", 0), ("pytest.skip()", 1)])
 def test_a_run_in_which_all_tests_are_skipped_can_fail(body, code, tmp_path):
     (tmp_path / "test_one.py").write_text(f"import pytest\ndef test_one(): {body}\n")
-    shutil.copy(selection.__file__, tmp_path)
-    command = [sys.executable, "-m", "pytest", "-p", "selection", "--no-empty-run"]
 
-    assert subprocess.run(command, cwd=tmp_path, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}).returncode == code
+    assert run_pytest(tmp_path, "--no-empty-run").returncode == code
 
 
 @pytest.mark.long
@@ -57,12 +62,8 @@ def test_a_run_in_which_all_tests_are_skipped_can_fail(body, code, tmp_path):
 def test_only_the_named_cases_stay_in_the_gate(tier, pattern, printed, tmp_path):
     marks = f"@mark.nightly_except('{pattern}')\n@mark.parametrize('case', ['a1', 'a2', 'b'])"
     (tmp_path / "test_one.py").write_text(f"from pytest import mark\n{marks}\ndef test_one(case): pass\n")
-    shutil.copy(selection.__file__, tmp_path)
-    command = [sys.executable, "-m", "pytest", "-p", "selection", "--tier", tier]
 
-    done = subprocess.run(command, cwd=tmp_path, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, capture_output=True)
-
-    assert printed in done.stdout.decode()
+    assert printed in run_pytest(tmp_path, "--tier", tier).stdout
 
 
 def test_durations_are_added_up_by_folder_and_by_test(tmp_path):
