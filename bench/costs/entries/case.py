@@ -111,8 +111,6 @@ class Case:
     build: Callable[[], Ready] = field(repr=False)
     #: False if the cost lies in a single C call, such as a dict resize. Only `measure` shows such a cost.
     is_counted: bool = True
-    #: True if the state takes more than a second to build. Only the nightly tests count such a case.
-    is_slow: bool = False
     #: The case may take this many times `INSTRUCTIONS_MAX`.
     allowance: int = 1
 

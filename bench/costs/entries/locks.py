@@ -201,27 +201,23 @@ def one_more() -> Ready:
 
 CASES = (
     Case("release a lock for which 9,999 readers wait", (Release,), release_readers),
-    Case(
-        "release a lock awaited by 9,999 readers of 32 locks", (Release,), release_readers_of_several, is_slow=True
-    ),
+    Case("release a lock awaited by 9,999 readers of 32 locks", (Release,), release_readers_of_several),
     Case("release a lock as done, for whose period 9,999 wait", (Release,), release_done),
     Case("9,999 waits for a lock time out", (), waits_end),
-    Case("9,999 waits for 32 locks time out", (), waits_for_several_end, is_slow=True),
+    Case("9,999 waits for 32 locks time out", (), waits_for_several_end),
     Case("acquire a lock for which 9,999 waits have timed out", (Acquire,), acquire_after_waits_end),
     Case("wait behind 9,999 others while 9,999 others wait for the owner", (Acquire,), engaged_behind_a_line),
     Case("the same behind 10,000 readers as well", (Acquire,), engaged_behind_readers),
-    Case("wait for 32 locks behind 9,999 others", (AcquireMany,), several_behind_lines, is_slow=True),
+    Case("wait for 32 locks behind 9,999 others", (AcquireMany,), several_behind_lines),
     Case("pass an owner behind which 7,900 others wait", (Acquire,), partial(passing, 7_900)),
     Case("pass an owner behind which 240 others wait for 32 locks", (Acquire,), partial(passing, 240, SEVERAL)),
     Case("pass an owner together with 1,200 readers", (Acquire,), partial(passing_with_readers, 1_200)),
     Case("take a lock away from 10,000 readers", (ForceRelease,), force_release),
     Case("a writer leaves a line in which 9,998 readers wait", (CancelWait,), cancel_first_writer),
-    Case("requests for 32 locks are withdrawn, 500 locks in all", (CancelWaits,), cancel_many, is_slow=True),
+    Case("requests for 32 locks are withdrawn, 500 locks in all", (CancelWaits,), cancel_many),
     Case("500 granted requests are withdrawn", (CancelWaits,), cancel_granted),
     Case("a node has gone at which 9,999 requests wait", (DropWaiters,), drop_node),
-    Case(
-        "a node fails at which 9,999 requests for 32 locks wait", (DropWaiters,), drop_node_of_several, is_slow=True
-    ),
+    Case("a node fails at which 9,999 requests for 32 locks wait", (DropWaiters,), drop_node_of_several),
     Case("take one more of 700,000 locks", (Acquire,), one_more, is_counted=False),
     Case("renew one of 10,000 shared holds that have all ended", (Renew,), holds_end),
 )

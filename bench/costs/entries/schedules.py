@@ -69,12 +69,9 @@ def fire_into_full_queues() -> Ready:
 
 
 CASES = (
-    Case("say one of 100,000 schedules again with another megabyte", (Schedule,), say_again, is_slow=True),
-    Case(
-        "end one of 100,000 schedules", (Unschedule,), lambda: Ready(full(1), (Unschedule("schedule-50000"),)),
-        is_slow=True,
-    ),
-    Case("250 schedules put 500 messages into 250 new queues", (Fire,), fire_each_into_its_queue, is_slow=True),
+    Case("say one of 100,000 schedules again with another megabyte", (Schedule,), say_again),
+    Case("end one of 100,000 schedules", (Unschedule,), lambda: Ready(full(1), (Unschedule("schedule-50000"),))),
+    Case("250 schedules put 500 messages into 250 new queues", (Fire,), fire_each_into_its_queue),
     Case("250 schedules with a group and a dedup_id are due twice", (Fire,), fire_with_groups_and_ids),
-    Case("250 schedules find their queues full", (Fire,), fire_into_full_queues, is_slow=True),
+    Case("250 schedules find their queues full", (Fire,), fire_into_full_queues),
 )

@@ -13,16 +13,17 @@ pytestmark = pytest.mark.long
 COUNTED = [case for case in CASES if case.is_counted]
 
 
-@pytest.mark.parametrize("case", [case for case in COUNTED if not case.is_slow], ids=lambda case: case.what)
-@pytest.mark.nightly_except("*9,999 readers wait*", "put 5,000 dead letters back", "commit as many keys*")
-def test_the_most_expensive_entry_is_bounded(case):
-    """The cost is counted in instructions, which makes it deterministic."""
+@pytest.mark.parametrize("what", ["9,999 readers wait", "put 5,000 dead letters back", "commit as many keys"])
+def test_the_most_expensive_entry_is_bounded(what):
+    """The cost is counted in instructions, which makes it deterministic. The next test has all cases."""
+    (case,) = (case for case in COUNTED if what in case.what)
+
     assert case.count(following_max=1).instructions < case.allowance * INSTRUCTIONS_MAX
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("case", COUNTED, ids=lambda case: case.what)
-def test_ten_follow_up_entries_are_bounded_too(case):
+def test_each_entry_and_ten_follow_up_entries_are_bounded(case):
     assert case.count(following_max=10).instructions < case.allowance * INSTRUCTIONS_MAX
 
 
