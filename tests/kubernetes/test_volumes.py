@@ -51,10 +51,10 @@ def test_five_pods_keep_their_size_and_get_no_empty_majority(apps):
     apps.lose_volumes(*pods)
 
     def all_wait():
-        # A timeout alone would not show this cause.
+        are_waiting = apps.mufakat("mufakat-4", "status", code=None).count("has no leader that could admit it") == 9
+        # A timeout alone would not show this cause. A pod that is still starting has no log.
         for pod in pods:
-            assert "founded a new group" not in apps.kubectl("logs", pod, code=None)
-        return apps.mufakat("mufakat-4", "status", code=None).count("has no leader that could admit it") == 9
+            assert "founded a new group" not in apps.kubectl("logs", pod, code=0 if are_waiting else None)
+        return are_waiting
 
     wait_for(all_wait, "the three empty pods respond, and wait in all groups")
-    assert not any("founded a new group" in apps.kubectl("logs", pod) for pod in pods)
