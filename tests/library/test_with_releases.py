@@ -64,7 +64,8 @@ def test_released_library_works_with_new_nodes(release, node, tmp_path):
 @pytest.mark.parametrize("release", RELEASES)
 def test_new_library_works_with_released_nodes(release, tmp_path):
     with released_node(release, tmp_path, start_seconds_max=WITHIN_SECONDS) as node:
-        # This shows that the node runs the checkout. The route exists from 0.2.0 on.
+        # For a release before 0.2.0, the missing route shows that the node runs the checkout. The node's version
+        # would not: code outside a clone reports the version of the installed package.
         assert (call(node.port, "/cache/renew", {})[0] == 404) == (release in since("a6f0564", through="8ce8e026"))
 
         assert not run_program(f"http://127.0.0.1:{node.port}", "key").is_relative_to(tmp_path)
