@@ -28,7 +28,7 @@ from bench.systems.mufakat import Mufakat
 from bench.users import connected, do_work
 from mufakat_cli.bench.tally import Tally
 from mufakat_server.services.tools.launcher.access import call
-from mufakat_server.services.tools.launcher.probe import ask_status
+from mufakat_server.services.tools.launcher.node_client import NodeClient
 
 #: (round-trip time, fsync time) in milliseconds. Cases without network delay run first, because the delay links
 #: always add some latency once they are installed.
@@ -46,7 +46,7 @@ def leader(nodes: Nodes) -> tuple[int, int]:
     give_up = time.monotonic() + GIVE_UP_SECONDS
     while time.monotonic() < give_up:
         for number, address in enumerate(nodes.addresses):
-            told = ask_status(*address)
+            told = NodeClient(address).fetch_status()
             if not isinstance(told, str) and told.groups["lock"].role == "leader":
                 return told.groups["lock"].term, number
     raise TimeoutError("the group has no leader")

@@ -13,10 +13,9 @@ from pathlib import Path
 from docker.monitoring.server import HOST, PORT, MonitoringFailed, prometheus, write_settings, write_targets
 from mufakat_cli.advice import advice
 from mufakat_server.common.settings.parsers import join_address
-from mufakat_server.services.tools.launcher.access import Access
+from mufakat_server.services.tools.launcher.access import Access, access
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import ClusterError
-from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from mufakat_server.services.tools.launcher.processes import is_port_free
 
 #: The scrape interval, and the interval at which the list of nodes is refreshed.
@@ -30,10 +29,10 @@ def watch(surroundings: LauncherContext, folder: Path, port: int) -> None:
         ClusterError: No cluster is running.
         MonitoringFailed: Prometheus is not installed or has exited.
     """
-    access = follow(surroundings, folder)
+    credentials = follow(surroundings, folder)
     if not is_port_free(HOST, port):
         raise MonitoringFailed(f"Port {port} is already in use. Choose another: `make monitoring PORT={port + 5}`.")
-    write_settings(folder, token=access.token or "", ca=access.ca, interval=INTERVAL)
+    write_settings(folder, token=credentials.token or "", ca=credentials.ca, interval=INTERVAL)
     with prometheus(folder, port) as (server, process):
         print(
             f"Prometheus scrapes the cluster: http://{server.address}/\n"
@@ -55,12 +54,12 @@ def watch(surroundings: LauncherContext, folder: Path, port: int) -> None:
 def follow(surroundings: LauncherContext, folder: Path) -> Access:
     """Writes the current nodes to the targets file. Returns the token and TLS settings for reaching them."""
     backend = surroundings.require_backend()
-    calls = Calls(backend)
+    credentials = access(backend.cluster.settings)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    nodes = {node.id: join_address(*calls.address(node)) for node in backend.topology.nodes}
-    scheme = "https" if calls.access.is_encrypted else "http"
+    nodes = {node.id: join_address(*backend.address(node)) for node in backend.topology.nodes}
+    scheme = "https" if credentials.is_encrypted else "http"
     write_targets(folder, backend.cluster.id, nodes, scheme=scheme)
-    return calls.access
+    return credentials
 
 
 def main() -> int:

@@ -28,7 +28,7 @@ from mufakat_server.services.tools.launcher.recovery.backup_archive import (
 from mufakat_server.services.tools.launcher.recovery.backup_files import describe_backup
 from mufakat_server.services.tools.launcher.recovery.backups import CAVEAT, back_up_disk, take_backup
 from mufakat_server.services.tools.launcher.recovery.sending import restore_running
-from mufakat_server.services.tools.launcher.remote import node_addresses, remote_of
+from mufakat_server.services.tools.launcher.resolver import remote_of
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 
 from .node_settings import ENV_FILE, NODE, take_env_file
@@ -187,13 +187,12 @@ def restore_command(
         raise UsageError("--node and --env-file are for running nodes, and --data-dir is for a stopped node.")
     address = _address(address, env_file)
     home = Home.from_environ(os.environ)
-    # MUFAKAT_NODES alone does not count, because it often stays exported while a local cluster is restored.
-    is_in_a_node = data_dir is None and topology is None and node_addresses(os.environ) and home.cluster() is None
-    remote = remote_of(home, os.environ, address) if address or is_in_a_node else None
-    if is_data_allowed and remote is None:
+    is_for_disks = not address and (data_dir is not None or topology is not None)
+    remote = [] if is_for_disks else remote_of(home, os.environ, address, restores=True)
+    if is_data_allowed and not remote:
         raise UsageError("--if-empty is for running nodes. Name one with --node.")
     with readable(file) as path:
-        if remote is not None:
+        if remote:
             backups = verified(path, group)
             restore_running(remote, backups, is_data_allowed=is_data_allowed, timeout_seconds=timeout_seconds)
         elif data_dir is None:

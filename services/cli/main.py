@@ -42,8 +42,8 @@ from mufakat_server.services.tools.launcher.errors import ClusterError, UsageErr
 from mufakat_server.services.tools.launcher.home import DOWN
 from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
 from mufakat_server.services.tools.launcher.logs.view import LogView, by_time, wants_colours
+from mufakat_server.services.tools.launcher.node_client import SLOW_PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.tools.launcher.printing import echo
-from mufakat_server.services.tools.launcher.probe import SLOW_PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 
 from . import backups as cli_backups

@@ -14,7 +14,9 @@ from mufakat_server.services.tools.launcher.commands.members import (
     scale,
 )
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
+from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.printing import echo
+from mufakat_server.services.tools.launcher.resolver import remote_of
 
 from .node_settings import NODE
 from .timeout import TIMEOUT
@@ -23,6 +25,10 @@ from .timeout import TIMEOUT
 def _target_options(command: Callable[..., None]) -> Callable[..., None]:
     command = click.option("--group", default=None, help="lock, queue or cache. Default: all groups.")(command)
     return NODE(command)
+
+
+def _target(address: str, group: str | None) -> Target:
+    return Target(group, remote_of(Home.from_environ(os.environ), os.environ, address), is_named=bool(address))
 
 
 @click.group("member")
@@ -38,7 +44,7 @@ def member_group() -> None:
 @_target_options
 def list_command(address: str, group: str | None) -> None:
     """Show the members of each group, their addresses and whether they vote."""
-    echo(list_members(LauncherContext.from_environ(), Target(address, group)))
+    echo(list_members(LauncherContext.from_environ(), _target(address, group)))
 
 
 @member_group.command("add")
@@ -52,7 +58,7 @@ def add_command(member: str, where: str, address: str, group: str | None, timeou
     On another host, start the server with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that lists all
     members. You can do that before or after this command.
     """
-    add_member(LauncherContext.from_environ(timeout_seconds), Target(address, group), member, where)
+    add_member(LauncherContext.from_environ(timeout_seconds), _target(address, group), member, where)
 
 
 @member_group.command("remove")
@@ -60,7 +66,7 @@ def add_command(member: str, where: str, address: str, group: str | None, timeou
 @_target_options
 def remove_command(member: str, address: str, group: str | None) -> None:
     """Remove the server ID. A leader transfers its leadership first."""
-    remove_member(LauncherContext.from_environ(), Target(address, group), member)
+    remove_member(LauncherContext.from_environ(), _target(address, group), member)
 
 
 @member_group.command("set")

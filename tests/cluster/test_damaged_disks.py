@@ -8,9 +8,8 @@ import pytest
 
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes
 from mufakat_server.services.tools.launcher.errors import ClusterError
-from mufakat_server.services.tools.launcher.inspection.calls import Calls
+from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery.repair import repair_node
-from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.load import Clients
 from tests.cluster.tools import (
     GROUPS,
@@ -72,15 +71,15 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     assert ".wal: damaged at byte" in critical[-1]["problem"] and "repair" in critical[-1]["advice"]
 
     # An interrupted repair can be run again, although the group has already re-added the node.
-    real = Calls.ask
+    real = NodeClient.ask
 
-    def broken(calls: Calls, node: Node, path: str, *rest: Any) -> Any:
+    def broken(client: NodeClient, path: str, *rest: Any) -> Any:
         if path == "/admin/repair":
             raise ClusterError("broken off")
-        return real(calls, node, path, *rest)
+        return real(client, path, *rest)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Calls, "ask", broken)
+        patch.setattr(NodeClient, "ask", broken)
         with pytest.raises(ClusterError, match="broken off"):
             repair_node(combined.surroundings, victim)
     assert not list(folder.parent.glob("cache.damaged-*"))

@@ -19,7 +19,6 @@ from mufakat_server.common.system.start_mark import start_mark
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
 from mufakat_server.services.tools.launcher.errors import Conflict
-from mufakat_server.services.tools.launcher.inspection.calls import Calls
 from mufakat_server.services.tools.launcher.processes import holder
 from mufakat_server.services.tools.launcher.topology import COMBINED, Node
 from tests.cluster.tools import NODES, STUB, call, free_port_offset, mufakat, running, states, wait_until
@@ -78,7 +77,7 @@ def test_read_only_commands_do_not_change_the_old_cluster_file(surroundings, off
     assert [holder(folder).pid for folder in home.data_folders()] == [node["pid"] for node in told["nodes"]]
     assert (None, offset) == (told["cluster"], told["port_offset"])
     assert "node2 serves" in logs
-    assert "one-of-its-tokens" == Calls(with_token.require_backend()).access.token
+    assert "one-of-its-tokens" == with_token.require_backend().client(COMBINED.nodes[0]).access.token
     assert before == home.cluster_path.read_bytes()
 
 

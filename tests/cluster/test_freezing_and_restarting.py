@@ -19,7 +19,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import freeze_nodes, 
 from mufakat_server.services.tools.launcher.commands.restarting import restart_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import ClusterError
-from mufakat_server.services.tools.launcher.inspection.calls import Calls
+from mufakat_server.services.tools.launcher.node_client import NodeClient
 from tests.cluster.load import Clients
 from tests.cluster.tools import (
     NODES,
@@ -51,8 +51,8 @@ def restarted(context: LauncherContext, before: dict[str, int | None]) -> list[s
 def test_node_that_was_frozen_by_hand_is_shown_without_a_probe(stubs, monkeypatch):
     os.kill(pids(stubs)["node3"], signal.SIGSTOP)
     wait_until(lambda: stubs.require_backend().processes()["node3"].is_frozen)
-    asked, fetch = set(), Calls.fetch_status
-    monkeypatch.setattr(Calls, "fetch_status", lambda calls, node: asked.add(node.id) or fetch(calls, node))
+    asked, fetch = set(), NodeClient.fetch_status
+    monkeypatch.setattr(NodeClient, "fetch_status", lambda client: asked.add(client.node_id) or fetch(client))
     monkeypatch.setenv("MUFAKAT_HOME", str(stubs.home.root))
 
     text, rows = mufakat(stubs.home, "status").output, json.loads(mufakat(stubs.home, "status", "--json").output)

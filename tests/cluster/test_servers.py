@@ -2,10 +2,10 @@
 
 import pytest
 
-from mufakat_server.services.tools.launcher.probe import ask_status
+from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery import sending
 from mufakat_server.services.tools.launcher.recovery.restoring import verified
-from mufakat_server.services.tools.launcher.remote import Remote
+from mufakat_server.services.tools.launcher.resolver import clients_at
 from tests.cluster.servers import Servers
 from tests.cluster.tools import GROUPS, replicas_agree, wait_until
 from tests.services.backups import backup_in
@@ -31,7 +31,7 @@ def test_commands_find_the_cluster_and_change_its_members(tmp_path):
         servers.wait_ready(*FIRST)
         three, four = servers.listed(*FIRST), servers.listed(*FIRST, "n4")
         assert servers.run("n1", "status").count("running") == 3
-        assert "set MUFAKAT_TOKEN" in ask_status("127.0.0.1", servers.ports["n1"])
+        assert "set MUFAKAT_TOKEN" in NodeClient(("127.0.0.1", servers.ports["n1"])).fetch_status()
 
         assert "n4 was added" in servers.run("n1", "member", "set", four)
         assert "was added" not in servers.run("n1", "member", "set", four)
@@ -114,7 +114,7 @@ def test_interrupted_restores_change_nothing_or_can_be_finished(tmp_path, monkey
     file = backup_in(tmp_path, "lock")
     with Servers(tmp_path, groups="lock", bootstrap="backup", auth_tokens="") as servers:
         servers.start(*FIRST)
-        remote = Remote.at(f"127.0.0.1:{servers.ports['n1']}", {})
+        remote = clients_at(f"127.0.0.1:{servers.ports['n1']}", {})
         prepared = []
 
         def interrupt(restores):

@@ -28,6 +28,7 @@ class Scripted:
     """A backend with one learner, which is a ready voter after `READY_S`. It does not listen if `reason` is None."""
 
     topology = SimpleNamespace(nodes=(NODE,))
+    client = Mock()
 
     def __init__(self) -> None:
         self.now_s = self.response_s = 0.0
@@ -60,7 +61,6 @@ def backend(monkeypatch):
     monkeypatch.setattr(waiting, "time", backend)
     monkeypatch.setattr(printing, "time", backend)
     monkeypatch.setattr(waiting, "cluster_view_of", Scripted.view)
-    monkeypatch.setattr(waiting, "Calls", Mock())
     return backend
 
 

@@ -106,6 +106,19 @@ class NodeReport(Struct, frozen=True):
     empty: tuple[str, ...] = ()
 
     @property
+    def hosted(self) -> frozenset[str]:
+        """All groups of the node, also those that have unusable data or have not started yet."""
+        return frozenset((*self.groups, *self.not_ready))
+
+    def is_ready(self, group: str) -> bool:
+        return group in self.groups and group not in self.not_ready
+
+    @property
+    def manages_backups(self) -> bool:
+        """True if the node can record and receive backups. Both came with `initial_members`, in release 0.2.0."""
+        return bool(self.initial_members)
+
+    @property
     def needed_releases(self) -> dict[str, str]:
         """The release to install for each group whose data is too new for the node."""
         found = dict(self.too_new)

@@ -2,8 +2,10 @@
 
 Nodes do not depend on this package. It manages them from outside, as processes or containers and over HTTP.
 
-    home, settings, topology            the stored description of the cluster: its folder, settings and nodes
-    backend, local, containers          the two ways to run nodes (helpers: processes, engine, compose_files)
-    access, probe, calls, cluster_view  HTTP requests to the nodes
-    lifecycle, nodes, members, status, configuring, repair, backups, restoring, recovering, certificates: commands
+    home, settings, topology    the stored description of the cluster: its folder, settings and nodes
+    backends/                   the two ways to run nodes: as processes and as containers
+    resolver                    decides which cluster a command is meant for
+    node_client, access         HTTP requests to a node, and their credentials
+    inspection/                 builds a view of the local cluster, and waits for changes of it
+    commands/, recovery/        the commands
 """

@@ -1,7 +1,7 @@
 """Sends the CLI's HTTP requests to nodes, with the admin token and TLS if they are configured.
 
 With TLS, the token is sent only to a server with a trusted certificate. The host name is not verified for loopback
-addresses, because certificates rarely list them. For a local cluster, the caller checks the id of the responding node
+addresses, because certificates rarely list them. For a local cluster, `NodeClient` checks the id of the node
 instead. This module uses the standard library's blocking `http.client`, because the CLI must start fast.
 """
 

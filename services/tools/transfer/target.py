@@ -19,6 +19,7 @@ from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.tools.launcher.access import Access
 from mufakat_server.services.tools.launcher.errors import ClusterError, NoCluster
+from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery.backups import download_backup
 
 from .capacity import Capacity
@@ -123,7 +124,7 @@ class Target:
                     address = url.hostname or "", url.port or (443 if is_encrypted else 80)
                     access = Access(info.token, is_encrypted, info.ca or "")
                     try:
-                        backup = download_backup(address, access, Path(folder, GROUP), group=GROUP, record="false")
+                        backup = download_backup(NodeClient(address, access), GROUP, Path(folder, GROUP))
                     except ClusterError as error:
                         problems.append(str(error))
                     else:

@@ -14,8 +14,8 @@ from mufakat_server.raft.storage import CorruptSnapshot, payloads
 from mufakat_server.raft.storage.backup import BackupEncoder, backup_chunks, backup_payloads, verify_backup
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.services.queue.replicated.commands import Cancel
-from mufakat_server.services.tools.launcher.access import PUBLIC
 from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery.backups import back_up_disk, download_backup
 from mufakat_server.services.tools.offline import payloads as offline_payloads
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
@@ -138,7 +138,7 @@ def test_a_download_that_the_node_aborts_says_so_and_keeps_the_old_file(tmp_path
         server.settimeout(30)
         pool.submit(abort, server)
         with pytest.raises(ClusterError, match=r"closed the connection\. Nothing was written"):
-            download_backup(server.getsockname(), PUBLIC, file, group="queue")
+            download_backup(NodeClient(server.getsockname()), "queue", file)
 
     assert (os.listdir(tmp_path), file.read_bytes()) == (["a.backup"], b"old")
 

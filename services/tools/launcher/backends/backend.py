@@ -5,14 +5,17 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from mufakat_server.common.net.ports import CONNECTIONS, occupant
+from mufakat_server.common.settings.parsers import Address, join_address
 
+from ..access import access
 from ..errors import Conflict
 from ..home import Cluster, Home
 from ..logs.exits import Exit
 from ..logs.view import LogView, by_time
-from ..probe import ask_health, of_cluster
+from ..node_client import PROBE_TIMEOUT_SECONDS, NodeClient, of_cluster
 from ..processes import is_port_free
 from ..topology import PORT_MAX, Node
 
@@ -162,6 +165,29 @@ class Backend(ABC):
     def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         """Yields the last lines of the log, then the new lines on each iteration. The caller must close it."""
 
+    def address(self, node: Node) -> Address:
+        """Returns the node's client address as seen from this host."""
+        return node.host or self.host, node.client_port
+
+    def client(self, node: Node, probe_seconds: float = PROBE_TIMEOUT_SECONDS) -> NodeClient:
+        """Returns a client that has the cluster's credentials, and accepts only this node."""
+        check = partial(self._check_identity, node)
+        return NodeClient(self.address(node), access(self.cluster.settings), probe_seconds, node.id, check)
+
+    def _check_identity(self, node: Node, id: str, cluster: str | None, data_dir: str | None) -> None:
+        address, ours = join_address(*self.address(node)), self.cluster.id
+        is_ours = cluster == ours or (cluster is None and not self.reports_cluster_id(node))
+        if not is_ours or id != node.id:
+            raise Conflict(
+                f"{address} is {id or 'a node'} of {of_cluster(cluster)}, not {node.id} of this cluster "
+                f"({ours or 'without an id'}). Stop it, or move this cluster: {self.moving_advice()}."
+            )
+        if data_dir is not None and not self.is_own(node, data_dir):
+            raise Conflict(
+                f"{address} is a copy of {node.id} that uses {data_dir}. It does not belong to this MUFAKAT_HOME. "
+                "Stop it, or move one of the two clusters with `--port-offset`."
+            )
+
     def moving_advice(self) -> str:
         """Returns the commands that start this cluster on other ports, which are free if possible."""
         record, topology = self.cluster.record, self.topology
@@ -214,7 +240,7 @@ def check_ports(host: str, wanted: Sequence[tuple[int, Node]], moving_advice: Ca
 def _describe_listener(host: str, ports: Sequence[int]) -> str:
     """Describes the first node that responds on one of the ports, or returns "another program"."""
     for port in ports:
-        known = ask_health(host, port)
+        known = NodeClient((host, port)).fetch_identity()
         if not isinstance(known, str):
             node, cluster = known
             return f"{node} of {of_cluster(cluster)}"

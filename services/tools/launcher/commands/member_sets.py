@@ -12,12 +12,11 @@ from dataclasses import dataclass
 from mufakat_cli.reports import GroupReport, NodeReport, latest_reports
 from mufakat_server.common.settings.parsers import Address, join_address, parse_cluster
 
-from ..access import access_to
 from ..errors import ClusterError, UsageError
-from ..inspection.calls import first_response
 from ..inspection.waiting import SLOW_POLL_SECONDS, poll
+from ..node_client import NodeClient, fetch_statuses, first_response
 from ..printing import echo
-from ..remote import Remote
+from ..resolver import clients_at
 
 #: Time that the members get to become ready. It covers an election.
 READY_SECONDS_MAX = 10.0
@@ -27,15 +26,13 @@ READY_SECONDS_MAX = 10.0
 class NodeSet:
     """The wanted members of some groups, and their current state."""
 
-    wanted: Mapping[str, Address]
-    remote: Remote
+    wanted: Mapping[str, NodeClient]
     statuses: Mapping[str, NodeReport | str]
 
     @classmethod
     def fetch(cls, wanted: Mapping[str, Address], environ: Mapping[str, str]) -> "NodeSet":
-        remote = Remote(tuple(wanted.values()), access_to(join_address(*next(iter(wanted.values()))), environ)[1])
-        found = remote.statuses()
-        return cls(wanted, remote, {id: _of_node(id, found[address]) for id, address in wanted.items()})
+        clients = {id: clients_at(join_address(*address), environ)[0] for id, address in wanted.items()}
+        return cls(clients, {id: _of_node(id, status) for id, status in fetch_statuses(clients).items()})
 
     @property
     def reports(self) -> list[NodeReport]:
@@ -78,7 +75,7 @@ def set_members(lists: Sequence[str], environ: Mapping[str, str], *, is_forced: 
         raise UsageError("A list of nodes is empty. Write it as node1=HOST:PORT,node2=HOST:PORT.")
     for _ in poll(READY_SECONDS_MAX, pause_seconds=SLOW_POLL_SECONDS):
         sets = [NodeSet.fetch(each, environ) for each in wanted]
-        if any(len({frozenset((*one.groups, *one.not_ready)) for one in each.reports}) > 1 for each in sets):
+        if any(len({one.hosted for one in each.reports}) > 1 for each in sets):
             raise UsageError("The nodes of a list host different groups. Give each kind of node its own list.")
         problems = [problem for each in sets for problem in each.problems()]
         if not problems:
@@ -108,9 +105,9 @@ def _apply(nodes: NodeSet) -> None:
     if not nodes.groups:
         echo(f"The members were not checked, because none of {', '.join(nodes.wanted)} knows them.")
         return
-    addresses = [nodes.wanted[each.id] for each in sorted(nodes.reports, key=lambda each: bool(each.not_ready))]
+    clients = [nodes.wanted[each.id] for each in sorted(nodes.reports, key=lambda each: bool(each.not_ready))]
     for action, id, group in nodes.changes():
-        body = {"id": id, "group": group} | ({"address": join_address(*nodes.wanted[id])} if action == "add" else {})
-        first_response(addresses, "/admin/members", {action: body}, access=nodes.remote.access)
+        body = {"id": id, "group": group} | ({"address": str(nodes.wanted[id])} if action == "add" else {})
+        first_response(clients, "/admin/members", {action: body})
         echo(f"{id} was {'added to' if action == 'add' else 'removed from'} `{group}`.")
     echo(f"The members of {', '.join(nodes.groups)} are {', '.join(nodes.wanted)}.")

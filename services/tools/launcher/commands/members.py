@@ -5,23 +5,21 @@ node on this host. With an address, it adds a manually started node, which becom
 """
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 from mufakat_server.common.settings.parsers import join_address, parse_node_id
 
-from ..access import LOOPBACK_HOSTS, Access, address_of
+from ..access import LOOPBACK_HOSTS, address_of
 from ..backends.backend import Backend
 from ..errors import ClusterError, Conflict, UsageError
-from ..inspection.calls import Calls, first_response
 from ..inspection.cluster_view import ClusterMember, cluster_view_of
 from ..inspection.waiting import poll, wait_for_shutdown, wait_live, wait_votes
+from ..node_client import NodeClient, first_response, of_cluster
 from ..printing import echo, table
-from ..probe import ask_health, of_cluster
 from ..processes import is_port_free
 from ..redis_ports import redis_port
-from ..remote import Remote, remote_of
+from ..resolver import reach, survey
 from ..topology import PORT_MAX, Node
 from .up_and_down import LauncherContext
 
@@ -36,31 +34,22 @@ HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The `--node` and `--group` options of a membership command."""
+    """The cluster and the group that a membership command is meant for."""
 
-    #: host:port of a node of any cluster. If empty, the cluster is found as `remote_of` describes.
-    address: str = ""
     #: None selects all groups of the nodes.
     group: str | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Endpoints:
-    """The addresses of nodes that can handle a request, in the order in which they are tried."""
-
-    addresses: tuple[tuple[str, int], ...]
-    #: The `group` parameter of the request. None selects all groups of the nodes.
-    group: str | None
-    access: Access
+    #: The result of `remote_of`, which is empty for the local cluster.
+    remote: Sequence[NodeClient] = ()
+    #: True if `--node` named these nodes. That option selects the groups of the first one.
+    is_named: bool = False
 
 
 def list_members(context: LauncherContext, target: Target) -> str:
     """Returns a table with the members of each group."""
     rows: list[tuple[str, ...]] = []
-    for endpoints in _all_endpoints(context, target):
-        path = "/admin/members" + (f"?group={endpoints.group}" if endpoints.group else "")
-        answer = first_response(endpoints.addresses, path, None, access=endpoints.access)
-        for name, group in answer["groups"].items():
+    path = "/admin/members" + (f"?group={target.group}" if target.group else "")
+    for clients in _recipients(context, target):
+        for name, group in first_response(clients, path)["groups"].items():
             for member in group["members"]:
                 leads = "leader" if member["id"] == group["leader"] else ""
                 rows.append((name, member["id"], member["address"] or "-", member["role"], leads))
@@ -71,33 +60,31 @@ def add_member(context: LauncherContext, target: Target, node_id: str, address: 
     """Adds a server, which is a learner until it has caught up. Without an address, starts it on this host."""
     _check_id(node_id)
     if address:
-        health = ask_health(*address_of(address))
-        if not isinstance(health, str) and health[0] != node_id:
-            echo(f"Note: {health[0]} of {of_cluster(health[1])} responds at {address} instead of {node_id}.")
-    is_local = _remote(context, target) is None
-    if is_local:
+        identity = NodeClient(address_of(address)).fetch_identity()
+        if not isinstance(identity, str) and identity[0] != node_id:
+            echo(f"Note: {identity[0]} of {of_cluster(identity[1])} responds at {address} instead of {node_id}.")
+    if not target.remote:
         _check_hosts_group(context, target, node_id)
     if not address:
-        if not is_local:
+        if target.remote:
             raise UsageError(f"Specify the address of {node_id}: `mufakat member add {node_id} HOST:PORT`.")
         address = _start_locally(context, target, node_id)
     if _change(context, target, node_id, "add", address=join_address(*address_of(address))):
         echo(f"{node_id} was added as a learner. It becomes a voter when it has caught up.")
     else:
         echo(f"{node_id} is already a member, at {address}.")
-    if is_local:
+    if not target.remote:
         _adopt(context, node_id)
 
 
 def remove_member(context: LauncherContext, target: Target, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
     _check_id(node_id)
-    is_local = _remote(context, target) is None
     # An earlier, interrupted command may have removed the member already. Then only its process must be stopped.
-    if is_local and _stop_added(context, node_id):
+    if not target.remote and _stop_added(context, node_id):
         return
     _change(context, target, node_id, "remove")
-    if is_local and _stop_added(context, node_id):
+    if not target.remote and _stop_added(context, node_id):
         return
     if target.group:
         echo(f"{node_id} was removed from `{target.group}`. Stop it, unless it serves other groups.")
@@ -272,69 +259,60 @@ def _adopt(context: LauncherContext, node_id: str) -> None:
 
 def _change(context: LauncherContext, target: Target, node_id: str, action: str, **fields: str) -> bool:
     """Adds or removes a member. Returns False if the membership was already as requested."""
-    candidates = list(_all_endpoints(context, target, node_id))
+    candidates = list(_recipients(context, target, node_id))
     if len(candidates) > 1:
         raise UsageError(f"Which group does {node_id} belong to? Choose one with `--group lock|queue|cache`.")
-    (endpoints,) = candidates
-    body: dict[str, Any] = {"id": node_id, **fields}
-    if endpoints.group is not None:
-        body["group"] = endpoints.group
-    answer = first_response(endpoints.addresses, "/admin/members", {action: body}, access=endpoints.access)
-    return bool(answer.get("changed", True))
+    body = {"id": node_id, **fields} | ({} if target.group is None else {"group": target.group})
+    return bool(first_response(candidates[0], "/admin/members", {action: body}).get("changed", True))
 
 
-def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") -> Iterator[Endpoints]:
-    """Yields the nodes to send a request to. There is one item for each set of nodes that host the same groups."""
-    if remote := _remote(context, target):
-        yield from _remote_endpoints(remote, target, node_id)
+def _recipients(context: LauncherContext, target: Target, node_id: str = "") -> Iterator[Sequence[NodeClient]]:
+    """Yields the nodes to try for a request. There is one item for each set of nodes that host the same groups."""
+    if target.remote:
+        yield from _remote_recipients(target, node_id)
         return
     backend = context.require_backend()
-    calls, view = Calls(backend), cluster_view_of(backend)
+    view = cluster_view_of(backend)
     if target.group is not None:
         backend.topology.members(target.group)
-        hosts = [member for member in view.nodes if target.group in member.node.groups]
-        yield _endpoints(calls, hosts, target.group, node_id)
+        yield _responding(backend, [each for each in view.nodes if target.group in each.node.groups], node_id)
         return
-    # Yield one `Endpoints` per set of nodes that host the same groups. If `node_id` is in a set, skip the others.
+    # If `node_id` is in one of the sets, skip the others.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
-        yield _endpoints(calls, [member for member in view.nodes if member.node.groups == groups], None, node_id)
+        yield _responding(backend, [each for each in view.nodes if each.node.groups == groups], node_id)
 
 
-def _remote(context: LauncherContext, target: Target) -> Remote | None:
-    return remote_of(context.home, context.environ, target.address)
-
-
-def _remote_endpoints(remote: Remote, target: Target, node_id: str) -> Iterator[Endpoints]:
-    """`--node` selects the groups of that node. If it is not ready, as with a wiped disk, other members are asked."""
+def _remote_recipients(target: Target, node_id: str) -> Iterator[Sequence[NodeClient]]:
+    """If the node of `--node` is not ready, as with a wiped disk, other members are asked."""
     try:
-        nodes = remote.reach()
+        nodes = reach(target.remote)
     except ClusterError:
-        if not target.address:
+        if not target.is_named:
             raise
         # The request itself gets a more specific error.
-        yield Endpoints(remote.addresses, target.group, remote.access)
+        yield target.remote
         return
-    own = nodes[0].groups
-    if not target.address or nodes[0].report.not_ready:
-        nodes = remote.survey(nodes)
-    kinds = [*dict.fromkeys(each.groups for each in nodes if target.group in (None, *each.groups))]
-    if target.address or not kinds:
+    own = nodes[0].report.hosted
+    if not target.is_named or nodes[0].report.not_ready:
+        nodes = survey(target.remote, nodes)
+    kinds = [*dict.fromkeys(each.report.hosted for each in nodes if target.group in (None, *each.report.hosted))]
+    if target.is_named or not kinds:
         kinds = [own]
     elif node_id:
-        listing = {each.groups for each in nodes if node_id in each.report.addresses}
+        listing = {each.report.hosted for each in nodes if node_id in each.report.addresses}
         kinds = [groups for groups in kinds if groups in listing] or kinds
     nodes.sort(key=lambda each: bool(each.report.not_ready))
     for groups in kinds:
-        yield Endpoints(tuple(each.address for each in nodes if each.groups == groups), target.group, remote.access)
+        yield [each.client for each in nodes if each.report.hosted == groups]
 
 
-def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, node_id: str) -> Endpoints:
+def _responding(backend: Backend, members: list[ClusterMember], node_id: str) -> list[NodeClient]:
     silent = [member for member in members if member.report is None and member.process.is_running]
     reachable = [member for member in members if member.report is not None]
     if not reachable and silent:
         raise ClusterError(f"{silent[0].node.id}: {silent[0].reasons()['']}")
     # Try connected members first. Removed nodes have old member lists, and `node_id` may exit when it is removed.
     reachable.sort(key=lambda member: (bool(member.fault), member.node.id == node_id, member.is_removed))
-    return Endpoints(tuple(calls.address(member.node) for member in reachable), group, calls.access)
+    return [backend.client(member.node) for member in reachable]

@@ -9,10 +9,10 @@ from mufakat_cli.reports import GroupReport
 from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
 from ..home import DOWN, UP, Cluster, Home
-from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterView, cluster_view_of
 from ..inspection.quorum import confirm_outage
 from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
+from ..node_client import fetch_statuses
 from ..printing import echo
 from ..topology import Node
 from .up_and_down import LauncherContext
@@ -57,7 +57,7 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     wait_live(backend, missing, timeout_seconds=context.timeout_seconds)
     for node in missing:
         echo(f"{node.id} is running{_pid(backend.process_of(node))} on {backend.host}:{node.client_port}.")
-    reports = Calls(backend).fetch_statuses(tuple(missing)).values()
+    reports = fetch_statuses({node.id: backend.client(node) for node in missing}).values()
     if any(not isinstance(report, str) and report.needed_releases for report in reports):
         echo(cluster_view_of(backend).too_old(node_ids))
 

@@ -10,12 +10,11 @@ from collections.abc import Sequence
 
 from ..backends.backend import Backend
 from ..errors import ClusterError
-from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
 from ..inspection.quorum import outages
 from ..inspection.waiting import ELECTION_SECONDS_MAX, poll, wait_live, wait_ready
+from ..node_client import SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import echo
-from ..probe import SLOW_PROBE_TIMEOUT_SECONDS, is_ready
 from ..topology import Node
 from .up_and_down import LauncherContext
 
@@ -105,8 +104,7 @@ def _unready_without_report(backend: Backend, view: ClusterView) -> list[str]:
     """Returns the nodes that report no status and fail the public readiness check. All nodes report no status if the
     stored admin token is newer than theirs."""
     silent = [each.node for each in view.nodes if not each.report and not each.absence]
-    calls = Calls(backend)
-    return [node.id for node in silent if not is_ready(*calls.address(node))]
+    return [node.id for node in silent if backend.client(node).probe("/readyz")[0] != 200]
 
 
 def _lost_groups(view: ClusterView, member: ClusterMember, without: Sequence[str]) -> list[str]:

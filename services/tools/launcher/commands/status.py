@@ -184,8 +184,7 @@ def _pid(member: ClusterMember) -> int | None:
 
 
 def _address(backend: Backend, member: ClusterMember) -> str:
-    node = member.node
-    return join_address(node.host or backend.host, node.client_port) if node.client_port else NONE
+    return join_address(*backend.address(member.node)) if member.node.client_port else NONE
 
 
 def _row(backend: Backend, member: ClusterMember, group: str) -> tuple[str, ...]:

@@ -15,9 +15,8 @@ from mufakat_server.services.server.process_file import probe_any_release
 
 from ..access import LOOPBACK_HOSTS
 from ..backends.backend import Backend, NodeProcess
-from ..probe import PROBE_TIMEOUT_SECONDS
+from ..node_client import PROBE_TIMEOUT_SECONDS, fetch_statuses
 from ..topology import Node
-from .calls import Calls
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,18 +116,18 @@ def cluster_view_of(
     backend: Backend, group: str = "", *, timeout_seconds: float = PROBE_TIMEOUT_SECONDS
 ) -> ClusterView:
     """Queries the running nodes for their status and membership. `group` limits this to one group's nodes."""
-    calls = Calls(backend, timeout_seconds)
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
+    clients = {node.id: backend.client(node, timeout_seconds) for node in nodes}
     # A frozen node accepts the connection, so a request to it would fail only after the timeout.
-    asked = tuple(node for node in nodes if processes[node.id].state == "running")
+    asked = {id: client for id, client in clients.items() if processes[id].state == "running"}
     reports: dict[str, NodeReport | str] = {
         node.id: "is frozen" if processes[node.id].is_frozen else "is not running" for node in nodes
     }
-    reports.update(calls.fetch_statuses(asked))
+    reports.update(fetch_statuses(asked))
     views = latest_reports(report for report in reports.values() if not isinstance(report, str))
     unmanaged = _unmanaged_members(views, reports, {node.id for node in backend.topology.nodes})
-    reports.update(calls.fetch_statuses(unmanaged))
+    reports.update(fetch_statuses({node.id: backend.client(node, timeout_seconds) for node in unmanaged}))
     unmanaged = tuple(_located(node, reports[node.id]) for node in unmanaged)
     groups = backend.topology.groups()
     processes.update((node.id, backend.process_of(node)) for node in unmanaged)

@@ -9,14 +9,13 @@ from typing import TypeVar
 
 from mufakat_server.services.server.reading_progress import REPORT_SECONDS, parse_reading
 
-from ..access import NO_RESPONSE, call
+from ..access import NO_RESPONSE
 from ..backends.backend import STOP_GRACE_SECONDS, Backend
 from ..errors import ClusterError
 from ..logs.view import LogLine, LogView
+from ..node_client import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import ProgressLine
-from ..probe import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
 from ..topology import Node
-from .calls import Calls
 from .cluster_view import ClusterMember, ClusterView, cluster_view_of
 from .progress import StartupProgress
 
@@ -60,14 +59,11 @@ def wait_for_shutdown(backend: Backend, nodes: Sequence[Node], *, timeout_second
     silent = nodes
     for _ in poll(min(STOP_GRACE_SECONDS, timeout_seconds or inf)):
         processes = backend.processes()
-        silent = [node for node in nodes if processes[node.id].state == "running" and not _answers(backend, node)]
+        running = [node for node in nodes if processes[node.id].state == "running"]
+        silent = [node for node in running if backend.client(node).probe("/livez")[0] == NO_RESPONSE]
         if not silent:
             break
     return silent
-
-
-def _answers(backend: Backend, node: Node) -> bool:
-    return call(Calls(backend).address(node), "/livez", timeout_seconds=PROBE_TIMEOUT_SECONDS)[0] != NO_RESPONSE
 
 
 def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
@@ -215,7 +211,7 @@ def wait_live(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float
         for each in silent:
             if not each.fault:
                 # Unlike the view, this call raises Conflict if another node responds on the port.
-                Calls(backend).fetch_status(each.node)
+                backend.client(each.node).fetch_status()
         return {each.node.id: each.reasons() for each in silent}
 
     _wait(backend, look, count=len(ids), goal="up", timeout_seconds=timeout_seconds, stuck_seconds=STUCK_SECONDS_MAX)

@@ -16,22 +16,22 @@ from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlencode
 
 from mufakat_cli.output import in_bytes
-from mufakat_server.common.settings.parsers import GROUPS, join_address
+from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.raft.storage import CorruptPayloads
 from mufakat_server.raft.storage.backup import Backup, BackupEncoder, BackupHead
 from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.raft.storage.reading import reading
 from mufakat_server.services.base.version import VERSION
 
-from ..access import Access, call
+from ..access import call
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError, UsageError, reason
-from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterMember, ClusterView
 from ..inspection.waiting import find_during_election
+from ..node_client import NodeClient
 from ..printing import ProgressLine
-from ..remote import SURVEY_SECONDS, Reached, Remote, known_groups, remote_of
+from ..resolver import SURVEY_SECONDS, Reached, known_groups, reach, remote_of, survey
 from .backup_archive import write_archive
 from .backup_files import check_target, write_backup, write_verified
 from .byte_progress import showing
@@ -67,7 +67,7 @@ def take_backup(context: LauncherContext, group: str, file: Path | BinaryIO, *, 
         check_target(file)
     began = time.monotonic()
     remote = remote_of(context.home, context.environ, address)
-    sources = _local_sources(context.require_backend(), group) if remote is None else _remote_sources(remote, group)
+    sources = _remote_sources(remote, group) if remote else _local_sources(context.require_backend(), group)
     with ExitStack() as stack:
         downloads = {name: stack.enter_context(closing(each.download(name))) for name, each in sources.items()}
         backups = _write(file, downloads, is_archive=not group)
@@ -80,26 +80,23 @@ def take_backup(context: LauncherContext, group: str, file: Path | BinaryIO, *, 
 class _Source:
     """The node that sends the backup of a group."""
 
-    address: tuple[str, int]
-    access: Access
+    sender: NodeClient
     #: The nodes that are told when the backup is stored. If empty, the sender counts the download as a backup.
-    to_tell: Sequence[tuple[str, int]] = ()
+    to_tell: Sequence[NodeClient] = ()
 
     @classmethod
     def of(cls, sender: Reached, members: Iterable[Reached]) -> "_Source":
-        # Only a release that reports its initial members can be told.
-        to_tell = [each.address for each in members if each.report.initial_members]
-        return cls(sender.address, sender.access, to_tell if sender.address in to_tell else ())
+        to_tell = [each.client for each in members if each.report.manages_backups]
+        return cls(sender.client, to_tell if sender.client in to_tell else ())
 
     def download(self, group: str) -> Generator[bytes, None, None]:
-        query = {"group": group} | ({"record": "false"} if self.to_tell else {})
-        return _download(self.address, f"/admin/backup?{urlencode(query)}", self.access)
+        return _download(self.sender, group, is_recorded=not self.to_tell)
 
     def record(self, group: str, age_s: float) -> None:
         # A failure only makes the node report an older backup.
-        for address in self.to_tell:
+        for each in self.to_tell:
             body = {"group": group, "age_s": round(age_s, 3)}
-            call(address, "/admin/record_backup", body, access=self.access, timeout_seconds=SURVEY_SECONDS)
+            call(each.address, "/admin/record_backup", body, access=each.access, timeout_seconds=SURVEY_SECONDS)
 
 
 def _write(file: Path | BinaryIO, groups: Mapping[str, Iterable[bytes]], *, is_archive: bool) -> list[Backup]:
@@ -116,24 +113,25 @@ def _write(file: Path | BinaryIO, groups: Mapping[str, Iterable[bytes]], *, is_a
     return []
 
 
-def _remote_sources(remote: Remote, group: str) -> dict[str, _Source]:
+def _remote_sources(remote: Sequence[NodeClient], group: str) -> dict[str, _Source]:
     """Prefers the given addresses. Other nodes serve the groups for which none of these is ready."""
     try:
-        nodes = remote.reach()
+        nodes = reach(remote)
     except ClusterError as error:
         if not group:
             raise ClusterError(f"No backup was written. {error}") from error
         # A proxy may pass on nothing but the download, which has its own error messages.
-        return {group: _Source(remote.addresses[0], remote.access)}
+        return {group: _Source(remote[0])}
     groups = [group] if group else [name for name in GROUPS if name in known_groups(nodes)]
-    if not all(any(each.is_ready(name) for each in nodes) for name in groups):
-        nodes = remote.survey(nodes)
+    if not all(any(each.report.is_ready(name) for each in nodes) for name in groups):
+        nodes = survey(remote, nodes)
     if not group and (unknown := [name for name in GROUPS if name not in groups]):
         lacks = f"Warning: the backup lacks {' and '.join(unknown)}"
         print(f"{lacks}. If other nodes host that, add them to `--node`.", file=sys.stderr)
     sources = {}
     for name in groups:
-        hosts = sorted((each for each in nodes if each.hosts(name)), key=lambda each: not each.is_ready(name))
+        hosts = [each for each in nodes if name in each.report.hosted]
+        hosts.sort(key=lambda each: not each.report.is_ready(name))
         if not hosts and not group:
             raise ClusterError(f"No backup was written: no node of `{name}` responds. Add one to `--node`.")
         # A node that is not ready waits for an election, or explains the problem.
@@ -141,10 +139,9 @@ def _remote_sources(remote: Remote, group: str) -> dict[str, _Source]:
     return sources
 
 
-def download_backup(source: tuple[str, int], access: Access, file: Path, **query: str) -> Backup:
-    """Calls `/admin/backup` at one node, and writes the verified response to `file`."""
-    path = f"/admin/backup?{urlencode(query)}"
-    with closing(_download(source, path, access)) as pieces:
+def download_backup(sender: NodeClient, group: str, file: Path) -> Backup:
+    """Writes a verified copy of a group to `file`. The node does not count it as a backup."""
+    with closing(_download(sender, group, is_recorded=False)) as pieces:
         return write_backup(file, pieces)
 
 
@@ -154,7 +151,6 @@ def _local_sources(backend: Backend, group: str) -> dict[str, _Source]:
 
 def _ready_member(backend: Backend, group: str) -> _Source:
     """Returns a ready member. Waits if an election may be in progress."""
-    calls = Calls(backend)
 
     def ready_members(view: ClusterView) -> list[ClusterMember]:
         members = view.members(group)
@@ -165,29 +161,29 @@ def _ready_member(backend: Backend, group: str) -> _Source:
         errors = [f"{each.node.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
         why = f" ({'; '.join(errors)})" if errors else ""
         raise ClusterError(f"No node of the group {group!r} is ready{why}. `mufakat status` shows why.")
-    members = [Reached(calls.address(each.node), calls.access, each.report) for each in ready if each.report]
+    members = [Reached(backend.client(each.node), each.report) for each in ready if each.report]
     return _Source.of(members[0], members)
 
 
-def _download(address: tuple[str, int], path: str, access: Access) -> Generator[bytes, None, None]:
-    named = join_address(*address)
-    connection = access.connection(*address, READ_TIMEOUT_SECONDS)
+def _download(sender: NodeClient, group: str, *, is_recorded: bool) -> Generator[bytes, None, None]:
+    query = urlencode({"group": group} | ({} if is_recorded else {"record": "false"}))
+    connection = sender.access.connection(*sender.address, READ_TIMEOUT_SECONDS)
     try:
-        connection.request("GET", path, headers=access.headers)
+        connection.request("GET", f"/admin/backup?{query}", headers=sender.access.headers)
         response = connection.getresponse()
         if response.status != 200:
-            raise ClusterError(f"{named} returned {response.status}: {_detail(response.read(ANSWER_BYTES_MAX))}")
-        yield from _body(response, named)
+            raise ClusterError(f"{sender} returned {response.status}: {_detail(response.read(ANSWER_BYTES_MAX))}")
+        yield from _body(response, sender)
     except http.client.HTTPException as error:
         raise ClusterError(f"The download was interrupted: {error!r}. Nothing was written; try again.") from error
     except (OSError, ValueError) as error:
         # An invalid host name raises ValueError.
-        raise ClusterError(f"No backup was written: {named} cannot be reached: {reason(error)}.") from error
+        raise ClusterError(f"No backup was written: {sender} cannot be reached: {reason(error)}.") from error
     finally:
         connection.close()
 
 
-def _body(response: http.client.HTTPResponse, named: str) -> Generator[bytes, None, None]:
+def _body(response: http.client.HTTPResponse, sender: NodeClient) -> Generator[bytes, None, None]:
     progress, count = ProgressLine(), 0
     try:
         while piece := response.read(PIECE_BYTES):
@@ -198,7 +194,7 @@ def _body(response: http.client.HTTPResponse, named: str) -> Generator[bytes, No
         # After the status line, a node can report an error only by closing the connection.
         what = "stopped sending" if isinstance(error, TimeoutError) else "closed the connection"
         raise ClusterError(
-            f"The download was interrupted, because {named} {what}. Nothing was written. The node's log shows the "
+            f"The download was interrupted, because {sender} {what}. Nothing was written. The node's log shows the "
             "cause, and `mufakat doctor` reports a payload that no node can read. Otherwise try again."
         ) from error
     finally:

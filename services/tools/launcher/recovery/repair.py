@@ -8,17 +8,15 @@ healthy without this node, because such a majority has every acknowledged write.
 Damaged payloads need none of these steps. The running node replaces them (`payload_repair.py`).
 """
 
-from functools import partial
+from collections.abc import Sequence
 
 from mufakat_cli.reports import NodeReport
-from mufakat_server.common.settings.parsers import join_address
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError
-from ..inspection.calls import Calls
 from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
 from ..inspection.waiting import (
     COPY_STUCK_SECONDS_MAX,
@@ -28,11 +26,11 @@ from ..inspection.waiting import (
     wait_ready,
     wait_votes,
 )
+from ..node_client import SLOW_PROBE_TIMEOUT_SECONDS, NodeClient
 from ..printing import echo
-from ..probe import SLOW_PROBE_TIMEOUT_SECONDS
-from ..remote import Remote, remote_of
+from ..resolver import reach, remote_of, survey
 from ..topology import Node
-from .payload_repair import Ask, repair_payloads
+from .payload_repair import repair_payloads
 
 
 def repair_node(context: LauncherContext, node_id: str, address: str = "") -> None:
@@ -52,35 +50,35 @@ def repair_node(context: LauncherContext, node_id: str, address: str = "") -> No
         if not backend.process_of(node).is_running:
             backend.start(node)
         wait_live(backend, [node], timeout_seconds=context.timeout_seconds)
-        calls = Calls(backend, SLOW_PROBE_TIMEOUT_SECONDS)
-        report = calls.fetch_status(node)
+        client = backend.client(node, SLOW_PROBE_TIMEOUT_SECONDS)
+        report = client.fetch_status()
         if isinstance(report, str):
             raise ClusterError(f"Nothing was changed: {node_id} {report}. Repeat the command.")
         if report.needed_releases:
             raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
         problems = report.refused
         if problems:
-            _replace_groups(calls, backend, node, problems)
+            _replace_groups(client, backend, node, problems)
     if problems:
         seconds, _ = wait_ready(
             backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
         )
         seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
         echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
-    _finish_with_payloads(partial(calls.ask, node), report)
+    _finish_with_payloads(client, report)
 
 
-def _finish_with_payloads(ask: Ask, report: NodeReport) -> None:
+def _finish_with_payloads(client: NodeClient, report: NodeReport) -> None:
     queue = report.groups.get(QUEUE_GROUP)
     has_payloads = queue is not None and queue.known >= PAYLOAD_FILES_SINCE
-    restored = repair_payloads(ask, report.id) if has_payloads else 0
+    restored = repair_payloads(client.ask, report.id) if has_payloads else 0
     if not report.refused and not restored:
         raise ClusterError(f"Nothing is damaged on {report.id}: all of its data is usable.")
 
 
-def _repair_remote(remote: Remote, node_id: str) -> None:
+def _repair_remote(remote: Sequence[NodeClient], node_id: str) -> None:
     """Repairs a node that `mufakat up` did not start. The operator restarts it."""
-    nodes = {each.report.id: each for each in remote.survey(remote.reach())}
+    nodes = {each.report.id: each for each in survey(remote, reach(remote))}
     if node_id not in nodes:
         raise ClusterError(f"Nothing was changed: {node_id} does not respond. These do: {', '.join(nodes)}.")
     node = nodes.pop(node_id)
@@ -89,22 +87,22 @@ def _repair_remote(remote: Remote, node_id: str) -> None:
     helpers = {}
     for group, problem in node.report.refused.items():
         echo(f"{node_id}, group {group}: {problem}")
-        ready = [each for each in nodes.values() if each.is_ready(group)]
+        ready = [each for each in nodes.values() if each.report.is_ready(group)]
         if not ready or 2 * len(ready) <= len(ready[0].report.groups[group].voters):
             raise ClusterError(f"Nothing was changed: a majority of `{group}` must be ready without {node_id}.")
         helpers[group] = ready[0]
     for group, helper in helpers.items():
-        _readd(helper.ask, node_id, helper.report.addresses.get(node_id) or join_address(*node.address), group)
+        _readd(helper.client, node_id, helper.report.addresses.get(node_id) or str(node.client), group)
     if helpers:
-        _put_aside(node.ask)
+        _put_aside(node.client)
     try:
-        _finish_with_payloads(node.ask, node.report)
+        _finish_with_payloads(node.client, node.report)
     finally:
         if helpers:
             echo(f"Restart {node_id}. It then copies the data from the other nodes.")
 
 
-def _replace_groups(calls: Calls, backend: Backend, node: Node, problems: dict[str, str]) -> None:
+def _replace_groups(client: NodeClient, backend: Backend, node: Node, problems: dict[str, str]) -> None:
     """Restarts the node without its data of the damaged groups."""
     for group, problem in problems.items():
         echo(f"{node.id}, group {group}: {problem}")
@@ -112,8 +110,8 @@ def _replace_groups(calls: Calls, backend: Backend, node: Node, problems: dict[s
     for group, helper in helpers.items():
         assert helper.report is not None
         address = helper.report.addresses.get(node.id) or f"{backend.host}:{node.client_port}"
-        _readd(partial(calls.ask, helper.node), node.id, address, group)
-    _put_aside(partial(calls.ask, node))
+        _readd(backend.client(helper.node, SLOW_PROBE_TIMEOUT_SECONDS), node.id, address, group)
+    _put_aside(client)
     backend.stop(node)
     backend.start(node)
 
@@ -144,13 +142,13 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
     return ready[0]
 
 
-def _readd(ask: Ask, node_id: str, address: str, group: str) -> None:
+def _readd(client: NodeClient, node_id: str, address: str, group: str) -> None:
     """Removes the node and adds it again, because a group rejects a known member whose data was replaced."""
-    ask("/admin/members", {"remove": {"id": node_id, "group": group}})
-    ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
+    client.ask("/admin/members", {"remove": {"id": node_id, "group": group}})
+    client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
     echo(f"{node_id} was added to {group} again.")
 
 
-def _put_aside(ask: Ask) -> None:
-    for group, aside in ask("/admin/repair", {})["put_aside"].items():
+def _put_aside(client: NodeClient) -> None:
+    for group, aside in client.ask("/admin/repair", {})["put_aside"].items():
         echo(f"The damaged files of {group} are kept in {aside}.")

@@ -20,8 +20,9 @@ from mufakat_server.raft.storage.backup import Backup
 
 from ..errors import ClusterError, Conflict
 from ..inspection.waiting import SLOW_POLL_SECONDS, poll
+from ..node_client import NodeClient, fetch_statuses
 from ..printing import ProgressLine, echo
-from ..remote import Reached, Remote, known_groups
+from ..resolver import Reached, known_groups, reach, survey
 from .backup_archive import read_part, span_of
 from .backup_files import describe_backup
 
@@ -51,7 +52,7 @@ class GroupRestore:
 
 
 def restore_running(
-    remote: Remote, backups: Sequence[Backup], *, is_data_allowed: bool, timeout_seconds: float | None
+    remote: Sequence[NodeClient], backups: Sequence[Backup], *, is_data_allowed: bool, timeout_seconds: float | None
 ) -> None:
     """Restores the groups, and waits until they are ready.
 
@@ -85,13 +86,15 @@ def restore_running(
         _wait_ready(restore, timeout_seconds or WAIT_SECONDS + loading_seconds)
 
 
-def _wait_for_members(remote: Remote, groups: Sequence[str], seconds_max: float) -> dict[str, list[Reached]]:
+def _wait_for_members(
+    remote: Sequence[NodeClient], groups: Sequence[str], seconds_max: float
+) -> dict[str, list[Reached]]:
     """Returns the initial members of each group. The nodes may still be starting."""
     line = ProgressLine()
     try:
         for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
             try:
-                nodes = remote.survey(remote.reach())
+                nodes = survey(remote, reach(remote))
                 return {group: _initial_members(nodes, group) for group in groups}
             except Conflict:
                 raise
@@ -104,11 +107,11 @@ def _wait_for_members(remote: Remote, groups: Sequence[str], seconds_max: float)
 
 
 def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
-    if old := [each.report.id for each in nodes if not each.report.initial_members]:
+    if old := [each.report.id for each in nodes if not each.report.manages_backups]:
         raise Conflict(f"{old[0]} runs a release that cannot receive a backup. Restore with `--data-dir`.")
     if group not in known_groups(nodes):
         raise Conflict(f"No known node hosts `{group}`. Add its nodes to `--node`, or choose another `--group`.")
-    hosts = {each.report.id: each for each in nodes if each.hosts(group)}
+    hosts = {each.report.id: each for each in nodes if group in each.report.hosted}
     lists = {frozenset(each.report.initial_members) for each in hosts.values()}
     # If the group runs, the lists do not matter, and added nodes may have other ones.
     if running := [each for each in hosts.values() if group not in each.report.empty]:
@@ -152,7 +155,7 @@ def _steps(restore: GroupRestore, node: Reached, size: int) -> Iterator[int]:
 
 def _ask(node: Reached, path: str, body: Any) -> dict[str, Any]:
     try:
-        return node.ask(path, body)
+        return node.client.ask(path, body)
     except ClusterError as error:
         raise ClusterError(f"Nothing was restored. {node.report.id}: {error}") from error
 
@@ -170,7 +173,7 @@ def _finish(restores: Sequence[GroupRestore]) -> None:
     def finish(id: str) -> None:
         # If a majority starts with the backup, another node joins without it. `_wait_ready` reports other cases.
         with suppress(ClusterError):
-            nodes[id].ask("/admin/restore/finish", {"restores": [each.named for each in by_node[id]]})
+            nodes[id].client.ask("/admin/restore/finish", {"restores": [each.named for each in by_node[id]]})
 
     with ThreadPoolExecutor(max_workers=len(nodes) or 1) as pool:
         list(pool.map(finish, nodes))
@@ -178,12 +181,12 @@ def _finish(restores: Sequence[GroupRestore]) -> None:
 
 def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
     group, line = restore.backup.head.group, ProgressLine()
-    remote = Remote(tuple(each.address for each in restore.nodes), restore.nodes[0].access)
+    clients = {each.report.id: each.client for each in restore.nodes}
     try:
         for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
             problems = [
-                f"{node.report.id} {status}" if isinstance(status, str) else f"{status.id}: {status.not_ready[group]}"
-                for node, status in zip(restore.nodes, remote.statuses().values(), strict=True)
+                f"{id} {status}" if isinstance(status, str) else f"{status.id}: {status.not_ready[group]}"
+                for id, status in fetch_statuses(clients).items()
                 if isinstance(status, str) or group in status.not_ready
             ]
             if not problems:
@@ -194,6 +197,5 @@ def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
             raise ClusterError(f"`{group}` is not ready: {'; '.join(problems)}. {advice}")
     finally:
         line.clear()
-    ids = ", ".join(each.report.id for each in restore.nodes)
     how = "was restored from this backup earlier, and keeps its later changes" if restore.is_sent else "is restored"
-    echo(f"`{group}` {how}. It runs on {ids}, with the group identity {restore.life}.")
+    echo(f"`{group}` {how}. It runs on {', '.join(clients)}, with the group identity {restore.life}.")
