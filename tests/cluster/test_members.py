@@ -13,7 +13,7 @@ from mufakat_server.services.tools.launcher.access import call as ask_once
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
-from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode, cluster_view_of
 from tests.cluster.tools import GROUPS, Cluster, ask, call, mufakat, reasons, start_node, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -142,7 +142,7 @@ def test_manually_started_member_is_found_and_stopped(combined):
         assert not probe_lock(data_dir).is_held
 
 
-def seat(surroundings: LauncherContext, node_id: str) -> ClusterMember:
+def seat(surroundings: LauncherContext, node_id: str) -> LocalNode:
     found = cluster_view_of(surroundings.require_backend()).find(node_id)
     assert found is not None
     return found

@@ -1,17 +1,16 @@
-"""Tests the question before a command takes the majority from a group
-(services/tools/launcher/inspection/quorum.py)."""
+"""Tests the question before a command takes the majority from a group."""
 
 import os
 import subprocess
 
 import pytest
 
+from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
-from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
-from mufakat_server.services.tools.launcher.inspection.quorum import outages
+from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import COMMAND, mufakat, running
 
@@ -63,12 +62,12 @@ def test_a_script_is_warned_but_not_stopped(stubs, flags, warning):
     assert running(stubs.home) == ["node3"]
 
 
-def member(id: str, state: str) -> ClusterMember:
+def member(id: str, state: str) -> LocalNode:
     groups = {} if state == "damaged" else {"lock": GroupReport(ready=state != "unready")}
     status = "does not run" if state == "dead" else NodeReport(id, groups=groups)
     process = NodeProcess(None, "dead" if state == "dead" else "running")
     membership = state if state in ("learner", "none") else "voter"
-    return ClusterMember(Node(id, ("lock",), 8_000), process, status, {"lock": membership})
+    return LocalNode(id, status, {"lock": membership}, Node(id, ("lock",), 8_000), process)
 
 
 @pytest.mark.parametrize(
@@ -93,4 +92,4 @@ def member(id: str, state: str) -> ClusterMember:
 def test_only_working_voters_count_for_the_majority(states, ended, is_warned):
     view = ClusterView(tuple(member(id, state) for id, state in zip("abcde", states.split(), strict=False)))
 
-    assert bool(outages(view, list(ended))) == is_warned
+    assert bool(view.outages(list(ended))) == is_warned

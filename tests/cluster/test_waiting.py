@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
+from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.services.cli.main import main
@@ -17,7 +18,7 @@ from mufakat_server.services.tools.launcher import printing
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.inspection import waiting
-from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode
 from mufakat_server.services.tools.launcher.topology import Node
 
 NODE = Node("node1", ("cache",), 8001)
@@ -52,7 +53,7 @@ class Scripted:
         report = NodeReport(NODE.id, groups=groups, not_ready={"cache": reason} if reason else {})
         status = "does not answer" if reason is None or timeout_seconds < self.response_s else report
         memberships = {"cache": "voter" if reason == "" else "learner"}
-        return ClusterView((ClusterMember(NODE, NodeProcess(1, "running"), status, memberships),))
+        return ClusterView((LocalNode(NODE.id, status, memberships, NODE, NodeProcess(1, "running")),))
 
 
 @pytest.fixture
@@ -78,9 +79,9 @@ def test_wait_continues_and_shows_the_progress_while_a_node_loads(backend, reaso
 
 
 @pytest.mark.parametrize(("timeout_seconds", "seconds"), [(3, 3), (600, waiting.STOP_GRACE_SECONDS)])
-def test_timeout_shortens_the_wait_for_a_node_that_may_be_stopping(backend, monkeypatch, timeout_seconds, seconds):
+def test_timeout_shortens_the_wait_for_a_node_that_may_be_stopping(backend, timeout_seconds, seconds):
     backend.processes = lambda: {NODE.id: NodeProcess(1, "running")}
-    monkeypatch.setattr(waiting, "call", Mock(return_value=(waiting.NO_RESPONSE, None)))
+    backend.client = lambda node: Mock(probe=lambda path: (waiting.NO_RESPONSE, {}))
 
     assert [NODE] == waiting.wait_for_shutdown(backend, [NODE], timeout_seconds=timeout_seconds)
     assert backend.now_s == pytest.approx(seconds, abs=0.2)

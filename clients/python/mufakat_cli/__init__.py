@@ -4,8 +4,8 @@
     lock/, queue/, cache, ... the commands: their arguments and their output
     control/                  the commands that partition nodes and transfer the leadership
     connection                finds the cluster and sends requests to it
-    site                      queries every node and combines the responses
-    reports                   interprets a node's `/status`; the server's launcher uses it, too
+    site                      sends requests to specific nodes, through one reachable port
+    reports, cluster_view     interpret the `/status` of one node and of all; the server's launcher uses them, too
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
     guard/                    a helper process that stops the program of `lock run` when the lock ends
     live                      views that refresh, and `--watch`

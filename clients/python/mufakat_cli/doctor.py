@@ -59,7 +59,7 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
     from .findings import findings_of
-    from .site import NodeResponses, Site, members_of
+    from .site import NodeResponses, Site, view_of
 
     async def ask() -> tuple[list[NodeResponses], tuple[str, ...]]:
         async with Site(cluster.connection_info) as site:
@@ -79,7 +79,7 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
         if any(queue.get("skipped_runs_total") for queue in queues):
             schedules = cluster.read_pages("queue.schedules", "schedules", SCHEDULES_MAX)["schedules"]
     found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits, schedules)
-    ready = {member.node for member in members_of(status) if member.state == "running"}
+    ready = {member.node for member in view_of(status).replicas if member.state == "running"}
     return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."
 
 

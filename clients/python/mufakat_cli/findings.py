@@ -13,9 +13,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .advice import is_kubernetes, kubectl
+from .cluster_view import ClusterView, NodeView, Replica
 from .output import in_bytes, seconds
-from .reports import NodeReport, describe_partition, describe_too_old, groups_losing_majority, isolated
-from .site import Member, NodeResponses, NoResponse, leader_of, members_of, reports_of
+from .reports import NodeReport, describe_partition, describe_too_old
+from .site import NodeResponses, view_of
 from .version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
@@ -104,23 +105,22 @@ def findings_of(
         limits: the responses to `admin.limits`, if the token allows that operation.
         schedules: the rows of `queue.schedules`.
     """
-    members, responses = members_of(status), reports_of(status)
+    view = view_of(status)
+    members, responses = view.replicas, view.reports
     too_new = dict.fromkeys(group for report in responses.values() for group in report.needed_releases)
     # A requested partition is reported instead of its symptoms, whose advice would be wrong.
-    cut = isolated(responses)
-    stopped = groups_losing_majority(responses, cut)
-    explained = {*too_new, *stopped}
+    cut, stopped = view.isolated, view.lost_to_partitions()
     return [
         *chain(
             _partitions(responses, stopped),
             _groups_down(members, groups),
             _split_groups(members),
-            _too_old(too_new, members, responses),
+            _too_old(view, too_new),
             # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
-            _leaders([member for member in members if member.group not in explained]),
-            _nodes_down(status, members, responses, groups),
+            _leaders(view, {*too_new, *stopped}),
+            _nodes_down(view, groups),
             _disconnected_from_leader({node: each for node, each in responses.items() if node not in cut}),
-            _not_ready(members, responses, cut, stopped),
+            _not_ready(view, stopped),
             _damaged_payloads(responses),
             _overloads(responses),
             _token_files(responses),
@@ -149,13 +149,13 @@ def _partitions(responses: Reports, stopped: Mapping[str, Sequence[str]]) -> Ite
         yield Finding(" ".join(sentences), "`mufakat heal` ends the partition.")
 
 
-def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[Finding]:
+def _groups_down(members: Sequence[Replica], groups: Iterable[str]) -> Iterator[Finding]:
     for group in groups:
         if all(member.group != group for member in members):
             yield Finding(f"`{group}` rejects all requests: none of its nodes responds.", "Start them again.")
 
 
-def _split_groups(members: Sequence[Member]) -> Iterator[Finding]:
+def _split_groups(members: Sequence[Replica]) -> Iterator[Finding]:
     serving: dict[str, dict[str, str]] = {}
     for member in members:
         if member.known and member.known.ready and member.known.life:
@@ -166,15 +166,16 @@ def _split_groups(members: Sequence[Member]) -> Iterator[Finding]:
             yield Finding(what, "Stop the nodes whose data you do not keep, and move their group folders away.")
 
 
-def _too_old(groups: Iterable[str], members: Sequence[Member], responses: Reports) -> Iterator[Finding]:
-    if described := describe_too_old(responses, responses.keys()):
+def _too_old(view: ClusterView[NodeView], groups: Iterable[str]) -> Iterator[Finding]:
+    if described := describe_too_old(view.reports, view.reports.keys()):
         what, advice = described
-        if down := [f"`{group}`" for group in groups if leader_of(members, group) is None]:
+        if down := [f"`{group}`" for group in groups if view.leader_of(group) is None]:
             what += f" All requests to {', '.join(down)} are rejected."
         yield Finding(what, advice)
 
 
-def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
+def _leaders(view: ClusterView[NodeView], skipped: Collection[str]) -> Iterator[Finding]:
+    members = [member for member in view.replicas if member.group not in skipped]
     # Skip groups that have a ready node: a node is ready only if a majority is running. Counting the running nodes
     # could give a false alarm there, because nodes of an older release cannot be queried and appear to be down.
     ready = {member.group for member in members if member.state == "running"}
@@ -201,21 +202,20 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
                 why = f"{', '.join(lost)} lost the stored data, but a majority of the {count} nodes must have it"
             advice = f"Start {', '.join(away)} again." if away else _RECOVER
             yield Finding(f"`{group}` rejects all requests: {why}.", advice)
-        elif leader_of(members, group) is None:
+        elif view.leader_of(group) is None:
             what = f"`{group}` has no leader, so it rejects requests."
             yield Finding(what, "An election takes about a second. Check again.")
 
 
-def _nodes_down(
-    status: NodeResponses, members: Sequence[Member], responses: Reports, groups: Collection[str]
-) -> Iterator[Finding]:
-    # `status` may include a removed node, because the settings of other nodes still name it. So report only members.
+def _nodes_down(view: ClusterView[NodeView], groups: Collection[str]) -> Iterator[Finding]:
+    members, responses = view.replicas, view.reports
+    # The view may include a removed node, because the settings of other nodes still name it. So report only members.
     # But if some group has no leader, the member lists may be incomplete. Then report every node that is down.
-    is_complete = all(leader_of(members, group) for group in groups)
-    expected = {member.node for member in members} if is_complete else status.keys()
+    is_complete = all(view.leader_of(group) for group in groups)
+    expected = {member.node for member in members} if is_complete else view.away.keys()
     learners = {member.node for member in members if member.membership == "learner"}
-    for node, response in status.items():
-        if isinstance(response, NoResponse) and node in expected:
+    for node, why in view.away.items():
+        if node in expected:
             advice = f"`mufakat start {node}` starts it, on the host that runs the cluster."
             if node in learners:
                 # A learner that does not respond may have been added with a wrong address, so mention that too.
@@ -227,7 +227,7 @@ def _nodes_down(
                 )
             if _overloaded(responses):
                 advice += " If it shares a host with an overloaded node, it may only be slow."
-            yield Finding(f"{node} {response.why}.", advice)
+            yield Finding(f"{node} {why}.", advice)
 
 
 def _disconnected_from_leader(responses: Reports) -> Iterator[Finding]:
@@ -252,19 +252,17 @@ def _address_advice(node: str, responses: Reports) -> str:
     return f"If {address} is not its address: {again}."
 
 
-def _not_ready(
-    members: Sequence[Member], responses: Reports, cut: Collection[str], stopped: Collection[str]
-) -> Iterator[Finding]:
+def _not_ready(view: ClusterView[NodeView], stopped: Collection[str]) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
-    for member in members:
+    for member in view.replicas:
         # A member without a report of its group has damaged data, which a partition does not explain.
-        if member.known and (member.node in cut or member.group in stopped):
+        if member.known and (member.node in view.isolated or member.group in stopped):
             continue
-        if member.node in responses and member.group in responses[member.node].needed_releases:
+        if member.node in view.reports and member.group in view.reports[member.node].needed_releases:
             continue
         # `_leaders` already reports a group without a leader, but not these causes of it.
         is_cause = "MUFAKAT_NODE_ID" in member.why or _REVERTED in member.why
-        if (member.state == "unready" and leader_of(members, member.group)) or is_cause:
+        if (member.state == "unready" and view.leader_of(member.group)) or is_cause:
             groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")
@@ -395,7 +393,7 @@ def _certificates(responses: Reports) -> Iterator[Finding]:
     )
 
 
-def _single_voter(members: Sequence[Member]) -> Iterator[Finding]:
+def _single_voter(members: Sequence[Replica]) -> Iterator[Finding]:
     alone: dict[str, list[str]] = {}
     for group in dict.fromkeys(member.group for member in members):
         voters = [member.node for member in members if member.group == group and member.membership == "voter"]

@@ -179,23 +179,6 @@ def describe_partition(report: NodeReport) -> str:
     return f"will be partitioned from its peers on request, if it sends a write within {left}"
 
 
-def isolated(reports: Mapping[str, NodeReport]) -> list[str]:
-    """Returns the nodes whose partition has begun."""
-    return [node for node, report in reports.items() if report.partition and report.partition.active]
-
-
-def groups_losing_majority(reports: Mapping[str, NodeReport], cut: Collection[str]) -> dict[str, list[str]]:
-    """Returns the groups in which a majority responds, but not without the nodes in `cut`, each with these voters."""
-    losing = {}
-    for group, state in latest_reports(reports.values()).items():
-        responding = [node for node in state.voters if node in reports]
-        missing = [node for node in responding if node in cut]
-        # A group with one voter needs no peer.
-        if len(state.voters) > 1 and len(responding) - len(missing) <= len(state.voters) // 2 < len(responding):
-            losing[group] = missing
-    return losing
-
-
 def status_cells(membership: str, state: GroupReport | None) -> tuple[object, ...]:
     """Returns the cells of `mufakat status` from ROLE to LOG."""
     if state is None:

@@ -2,8 +2,6 @@
 
 The first node that responds becomes the gateway. It lists all nodes and relays a stream (a WebSocket) to each of
 them, so one reachable port is enough. A node that does not respond is reported as `NoResponse`.
-
-The members of a group are taken from its most up-to-date node, so a member is listed even if it does not respond.
 """
 
 import asyncio
@@ -11,27 +9,32 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any
+from typing import Any, NamedTuple
 
 from aiohttp import WSServerHandshakeError
 from msgspec import convert
 
 from mufakat._arguments import ssl_context_for
-from mufakat._connection.link import Answer, NodeLost, Unreachable
+from mufakat._connection.link import NodeLost, Unreachable
 from mufakat._connection.other_clusters import OtherCluster, check_cluster
 from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
 
+from .advice import suggest
 from .clock import ClockOffset
+from .cluster_view import ClusterView, NodeView
 from .connection import ConnectionInfo
-from .errors import TOKEN_WANTED, CommandFailed, NoCluster
-from .reports import GroupReport, NodeReport, latest_reports
+from .errors import TOKEN_WANTED, BadUsage, CommandFailed, NoCluster, UnknownOutcome
+from .reports import NodeReport
 
 #: A node that does not respond within this time is shown as `away`.
 RESPONSE_SECONDS = 2.0
+#: Timeout of `Site.ask`. It covers a transfer on a busy host. The stream detects a frozen node sooner.
+REQUEST_SECONDS = 20.0
 #: Maximum number of nodes that are tried in turn as the gateway.
 GATEWAYS_MAX = 2
 
+_ERRORS_BY_STATUS = {400: BadUsage, 503: NoCluster, 504: UnknownOutcome}
 _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name. Add it to MUFAKAT_ALLOWED_HOSTS."}
 
 
@@ -48,6 +51,13 @@ class NoResponse:
 
 #: The response of each node, by node id.
 NodeResponses = Mapping[str, dict[str, Any] | NoResponse]
+
+
+class Outcomes(NamedTuple):
+    """The results of one request to several nodes, by node id."""
+
+    done: dict[str, Mapping[str, object]]
+    failed: dict[str, CommandFailed]
 
 
 class Site:
@@ -123,15 +133,40 @@ class Site:
             await asyncio.gather(gateway.close(), *(each.close() for each in self._streams.values()))
         return [{node: found[index] for node, found in answers.items()} for index in range(len(operations))]
 
-    async def ask_one(self, node: str, operation: str, body: Mapping[str, object], seconds: float) -> Answer:
-        """Calls an operation on a node that has responded to `ask_all`. Returns the response, with any status.
+    async def fetch_view(self) -> ClusterView[NodeView]:
+        """Asks every node for its status. This needs no leader. Raises the errors of `ask_all`."""
+        (status,) = await self.ask_all("node.status")
+        return view_of(status)
 
-        Raises:
-            NodeLost: the node did not respond. It may have executed the request.
+    async def ask(self, node: str, operation: str, body: Mapping[str, object]) -> Mapping[str, object]:
+        """Calls an operation on a node that has responded to `ask_all`. Raises `CommandFailed` unless it succeeds.
+
+        The library client cannot do this, because it chooses a node itself and retries on another one.
         """
-        gateway = self._gateway
-        stream = gateway if gateway is not None and node == gateway.node else self._streams[node]
-        return await stream.ask(operation, body, None, seconds)
+        try:
+            status, response = await self._stream_to(node).ask(operation, body, None, REQUEST_SECONDS)
+        except NodeLost:
+            lost = f"The node stopped responding, so the outcome is unknown. See {suggest('status')}."
+            raise UnknownOutcome(lost) from None
+        if status != 200:
+            raise _ERRORS_BY_STATUS.get(status, CommandFailed)(str(response["detail"]), response)
+        return response
+
+    async def ask_each(self, node_ids: Sequence[str], operation: str, body: Mapping[str, object]) -> Outcomes:
+        """Asks the nodes concurrently. A failure at one node does not stop the others."""
+        asked = (self.ask(node, operation, body) for node in node_ids)
+        outcomes = Outcomes({}, {})
+        for node, result in zip(node_ids, await asyncio.gather(*asked, return_exceptions=True), strict=True):
+            if isinstance(result, CommandFailed):
+                outcomes.failed[node] = result
+            elif isinstance(result, BaseException):
+                raise result
+            else:
+                outcomes.done[node] = result
+        return outcomes
+
+    def _stream_to(self, node: str) -> WebSocketLink:
+        return self._gateway if self._gateway is not None and node == self._gateway.node else self._streams[node]
 
     async def _ask(
         self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any], via: str = ""
@@ -205,61 +240,12 @@ class Site:
         return found
 
 
-@dataclass(frozen=True, slots=True)
-class Member:
-    """One node in one Raft group.
-
-    Attributes:
-        state: `running` (ready for requests), `unready` (see `why`), `removed` (running, but no longer a member) or
-            `away` (not responding).
-        membership: `voter`, `learner` or `none`.
-        known: the node's `/status` of the group; None if the node did not report it.
-    """
-
-    node: str
-    group: str
-    state: str
-    membership: str
-    why: str
-    known: GroupReport | None
-
-
-def reports_of(status: NodeResponses) -> dict[str, NodeReport]:
-    """Converts the responses to `node.status`. Omits the nodes that did not respond."""
-    return {node: convert(each, NodeReport) for node, each in status.items() if isinstance(each, dict)}
-
-
-def members_of(status: NodeResponses) -> list[Member]:
-    """Returns an entry for each node in each of its groups, ordered by group and then by node."""
-    reports = reports_of(status)
-    views = latest_reports(reports.values())
-    members = []
-    for group in dict.fromkeys(group for report in reports.values() for group in _hosted(report)):
-        for node, response in status.items():
-            membership = views[group].membership_of(node) if group in views else "none"
-            if isinstance(response, NoResponse):
-                if membership != "none":
-                    members.append(Member(node, group, "away", membership, response.why, None))
-            elif group in _hosted(report := reports[node]):
-                why = report.not_ready.get(group, "")
-                state = "removed" if membership == "none" and group in views else "unready" if why else "running"
-                members.append(Member(node, group, state, membership, why, report.groups.get(group)))
-    return members
+def view_of(status: NodeResponses) -> ClusterView[NodeView]:
+    """Converts the responses to `node.status`."""
+    return ClusterView.of(
+        {id: each.why if isinstance(each, NoResponse) else convert(each, NodeReport) for id, each in status.items()}
+    )
 
 
 def _members_in(response: Mapping[str, Any] | NoResponse) -> Iterable[str]:
     return () if isinstance(response, NoResponse) else response.get("members", ())
-
-
-def _hosted(report: NodeReport) -> tuple[str, ...]:
-    """Returns all groups of a node, including those whose data is damaged (`refused`) or too new for its release."""
-    return (*report.groups, *report.refused, *report.too_new)
-
-
-def leader_of(members: Sequence[Member], group: str) -> str | None:
-    """Returns the leader of the group's latest term, or None if there is no leader or it does not respond."""
-    known = [member.known for member in members if member.group == group and member.known is not None]
-    latest = max((each.term for each in known), default=0)
-    leaders = {each.leader for each in known if each.term == latest and each.leader}
-    running = {member.node for member in members if member.group == group and member.state != "away"}
-    return next(iter(sorted(leaders & running)), None)

@@ -11,11 +11,12 @@ from typing import Any
 import click
 
 from .advice import advice
+from .cluster_view import ClusterView, NodeView, Replica
 from .connection import Cluster, find_of_node, with_cluster_and_json
 from .live import repeat, watch_option
 from .output import print_table, visible
-from .reports import NodeReport, describe_partition, isolated, status_cells, status_of_node
-from .site import Member, NodeResponses, Site, members_of, reports_of
+from .reports import describe_partition, status_cells, status_of_node
+from .site import Site
 from .version import differing
 
 HEADINGS = ("NODE", "GROUP", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
@@ -34,21 +35,20 @@ def command(cluster: Cluster, find_server: Callable[[], click.Group | None], *, 
         given = ["--watch"] * watch + ["--json"] * cluster.is_json
         server.main(["status", *given], prog_name="mufakat")
     repeat(
-        lambda: cluster.finish(_fetch_status(cluster)),
-        lambda responses: cluster.print_response(document(responses), partial(_print, responses)),
+        lambda: cluster.finish(_fetch_view(cluster)),
+        lambda view: cluster.print_response(document(view), partial(_print, view)),
         watch=watch,
     )
 
 
-async def _fetch_status(cluster: Cluster) -> NodeResponses:
+async def _fetch_view(cluster: Cluster) -> ClusterView[NodeView]:
     async with Site(cluster.connection_info) as site:
-        (responses,) = await site.ask_all("node.status")
-        return responses
+        return await site.fetch_view()
 
 
-def _print(responses: NodeResponses) -> None:
-    members, reports = members_of(responses), reports_of(responses)
-    states = dict.fromkeys(isolated(reports), "partitioned")
+def _print(view: ClusterView[NodeView]) -> None:
+    members, reports = view.replicas, view.reports
+    states = dict.fromkeys(view.isolated, "partitioned")
     rows = [
         (each.node, each.group, states.get(each.node, each.state), *status_cells(each.membership, each.known))
         for each in members
@@ -69,31 +69,32 @@ def _print(responses: NodeResponses) -> None:
         click.echo(visible(versions))
 
 
-def _label(member: Member) -> str:
+def _label(member: Replica) -> str:
     """Returns the prefix for a node's problem message. It omits the group if the node does not respond at all."""
     return member.node if member.state == "away" else f"{member.node}, {member.group}"
 
 
-def document(responses: NodeResponses) -> dict[str, Any]:
+def document(view: ClusterView[NodeView]) -> dict[str, Any]:
     """Returns the JSON document of `mufakat status`. Fields that the API does not report, like `mode`, are null."""
-    members, reports = members_of(responses), reports_of(responses)
+    members, reports = view.replicas, view.reports
     return {
         "mode": None,
         "topology": None,
-        "nodes": [_node(id, reports.get(id), [each for each in members if each.node == id]) for id in responses],
+        "nodes": [_node(node, [each for each in members if each.node == node.id]) for node in view.nodes],
         "cluster": next((report.cluster for report in reports.values() if report.cluster), None),
         "port_offset": None,
         "authentication": any(report.authentication for report in reports.values()),
     }
 
 
-def _node(node: str, report: NodeReport | None, members: list[Member]) -> dict[str, Any]:
-    states = {"partitioned"} if report and isolated({node: report}) else {member.state for member in members}
+def _node(node: NodeView, members: list[Replica]) -> dict[str, Any]:
+    report = node.report
+    states = {node.fault} if node.fault else {member.state for member in members}
     return status_of_node(
-        node,
+        node.id,
         report,
         {member.group: member.membership for member in members},
-        address=report.addresses.get(node) if report else None,
+        address=report.addresses.get(node.id) if report else None,
         pid=report.pid if report else None,
         state="away" if report is None else "unready" if "unready" in states else (states or {"running"}).pop(),
         reasons={member.group: member.why for member in members if member.why},

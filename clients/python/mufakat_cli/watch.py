@@ -56,6 +56,7 @@ class WatchView:
         return Sample(status, elections_of(elections, offsets_s, voter_counts))
 
     def document(self, sample: Sample) -> Mapping[str, Any]:
+        from .site import view_of
         from .status import document
 
         elections = [
@@ -66,7 +67,7 @@ class WatchView:
             }
             for each in sample.elections[:LISTED_MAX]
         ]
-        return {**document(sample.status), "elections": elections}
+        return {**document(view_of(sample.status)), "elections": elections}
 
     def render(self, sample: Sample, height: int) -> "RenderableType":
         from rich.console import Group
@@ -74,12 +75,12 @@ class WatchView:
 
         from .elections import render_election
         from .reports import describe_partition
-        from .site import members_of, reports_of
+        from .site import view_of
 
-        members = members_of(sample.status)
-        partitions = {node: describe_partition(report) for node, report in reports_of(sample.status).items()}
+        view = view_of(sample.status)
+        partitions = {node: describe_partition(report) for node, report in view.reports.items()}
         rows = []
-        for member in members:
+        for member in view.replicas:
             known = member.known
             role = (known.role if known else NONE) if member.state in ("running", "unready") else member.state
             style = STYLES.get(member.state, STYLES.get(role, ""))
@@ -89,7 +90,7 @@ class WatchView:
         parts: list[RenderableType] = [table(("GROUP", "NODE", "ROLE", "TERM", "APPLIED", "LAG", "LOG", ""), rows)]
         if sample.elections:
             last = sample.elections[0]
-            nodes = [member.node for member in members if member.group == last.group]
+            nodes = [member.node for member in view.replicas if member.group == last.group]
             # The list of elections gets up to half of the free lines. The events of the last election get the rest.
             left = max(0, height - len(rows) - len(nodes) - OTHER_LINES)
             listed = sample.elections[: min(LISTED_MAX, left // 2)]

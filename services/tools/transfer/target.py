@@ -56,16 +56,16 @@ class Target:
 
     async def _find_nodes(self) -> None:
         async with Site(self._cluster.connection_info) as site:
-            (responses,) = await site.ask_all("node.status")
+            view = await site.fetch_view()
             advertised = site.addresses_of(GROUP)
             verdicts = await asyncio.gather(*map(site.is_foreign, advertised))
         self._foreign_urls = [*compress(advertised, verdicts)]
         self._cache_urls = [url for url in advertised if url not in self._foreign_urls]
         # The user's addresses may be the only reachable ones, for example behind a proxy.
         self._urls = [*dict.fromkeys((*self._cluster.connection_info.addresses, *self._cache_urls))]
-        nodes = [each for each in responses.values() if isinstance(each, dict) and GROUP in each["groups"]]
-        nodes.sort(key=lambda node: node["groups"][GROUP]["role_name"] != "leader")
-        self._redis_addresses = [node["redis"] for node in nodes if node.get("redis")]
+        nodes = [each for each in view.reports.values() if GROUP in each.groups]
+        nodes.sort(key=lambda node: node.groups[GROUP].role != "leader")
+        self._redis_addresses = [node.redis for node in nodes if node.redis]
 
     def redis_endpoints(self) -> list[Endpoint]:
         # The Redis protocol has no cluster id. Its addresses are on the same hosts, so they are not safe either.

@@ -26,7 +26,7 @@ from mufakat_cli.commands import DATA, AllCommands, choose
 from mufakat_cli.errors import CommandFailed
 from mufakat_cli.lock.wait_graph import WaitGraph
 from mufakat_cli.queue.commands import Moment
-from mufakat_cli.site import NoResponse, leader_of, members_of
+from mufakat_cli.site import NoResponse, view_of
 from mufakat_cli.values import value_of
 from tests.helpers import code_blocks
 from tests.library.adapters import BIN, MUFAKAT
@@ -550,12 +550,13 @@ def test_unreachable_member_is_listed_in_the_status():
         "d": {"id": "d", "groups": {"lock": group("follower", 1, "c")}},
     }
 
-    found = members_of(told)
+    view = view_of(told)
+    found = view.replicas
 
     assert ["unready", "running", "away", "removed"] == [member.state for member in found if member.group == "lock"]
     assert ["b"] == [member.node for member in found if member.group == "cache"]
-    assert "b" == leader_of(found, "lock")
-    assert None is leader_of(found, "cache")
+    assert "b" == view.leader_of("lock")
+    assert None is view.leader_of("cache")
 
 
 def test_status_works_over_the_client_port(cli):

@@ -5,6 +5,8 @@ tests/cluster/test_control_commands.py runs the commands on real nodes.
 
 import json
 from collections.abc import Mapping
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,9 +15,10 @@ from click.testing import CliRunner, Result
 from mufakat._connection.link import Answer, NodeLost
 from mufakat_cli import status as status_command
 from mufakat_cli.commands import DATA
-from mufakat_cli.control import nodes, partition, transfer_leader
+from mufakat_cli.control import heal, partition, transfer_leader
 from mufakat_cli.findings import ELECTIONS_MANY, findings_of
 from mufakat_cli.output import console
+from mufakat_cli.site import Site
 from mufakat_cli.watch import Sample, WatchView
 from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.services.operations import partitions
@@ -27,8 +30,8 @@ ARMED = {**NEW, "partition": {"active": False, "seconds_left": 42.5}}
 IS_CUT = "is partitioned from its peers on request, for another 42 s"
 
 
-class FakeSite:
-    """Replaces `Site`. Nodes `a`, `b` and `c` form the group `lock`, and `a` leads."""
+class FakeSite(Site):
+    """A `Site` without connections. Nodes `a`, `b` and `c` form the group `lock`, and `a` leads."""
 
     def __init__(self) -> None:
         self.status: Answers = dict.fromkeys(NODES, NEW)
@@ -45,7 +48,10 @@ class FakeSite:
     async def ask_all(self, operation: str) -> list[Answers]:
         return [self.status]
 
-    async def ask_one(self, node: str, operation: str, body: Mapping[str, Any], seconds: float) -> Answer:
+    def _stream_to(self, node: str) -> Any:
+        return SimpleNamespace(ask=partial(self._respond, node))
+
+    async def _respond(self, node: str, operation: str, body: Mapping[str, Any], *_: object) -> Answer:
         self.asked.append((node, body))
         failure = self.failures.get(node)
         if isinstance(failure, NodeLost):
@@ -61,7 +67,7 @@ class FakeSite:
 @pytest.fixture
 def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     fake = FakeSite()
-    for module in (nodes, status_command):
+    for module in (heal, partition, transfer_leader, status_command):
         monkeypatch.setattr(module, "Site", lambda _: fake)
     return fake
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.errors import NotKnownToAll
@@ -29,7 +30,7 @@ from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.commands.status import version_remarks
-from mufakat_server.services.tools.launcher.inspection.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode
 from mufakat_server.services.tools.launcher.topology import Node as TopologyNode
 from mufakat_server.services.tools.offline.disks import loaded_machine
 from tests.helpers import serving
@@ -130,11 +131,11 @@ async def test_an_older_release_names_the_release_that_ran_on_its_data(tmp_path)
         assert (await why_lock_is_not_ready(client)).endswith("install release 2.0.0 or a newer one")
 
 
-def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> ClusterMember:
+def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> LocalNode:
     """Returns a member of the `lock` group. `known=0` means that the node is not running."""
     told = GroupReport("follower", 1, None, version=version, known=known)
     answer = NodeReport(id, None, groups={"lock": told}) if known else "does not run"
-    return ClusterMember(TopologyNode(id, ("lock",), 8_000), NodeProcess(1, "running"), answer, {"lock": membership})
+    return LocalNode(id, answer, {"lock": membership}, TopologyNode(id, ("lock",), 8_000), NodeProcess(1, "running"))
 
 
 def test_mufakat_status_names_the_nodes_that_block_a_version_raise():

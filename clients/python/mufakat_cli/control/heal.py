@@ -7,7 +7,8 @@ import click
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import NoCluster
 from ..output import print_json, visible, warn
-from .nodes import nodes_of, raise_failures
+from ..site import Site
+from .nodes import check_known, raise_failures
 
 
 @click.command("heal")
@@ -23,15 +24,16 @@ def command(cluster: Cluster, node_ids: tuple[str, ...]) -> None:
 
 
 async def _heal(cluster: Cluster, named: Sequence[str]) -> None:
-    async with nodes_of(cluster) as nodes:
-        nodes.check_known(named)
-        chosen = named or [*nodes.status]
-        responding = [node for node in chosen if node in nodes.reports]
+    async with Site(cluster.connection_info) as site:
+        view = await site.fetch_view()
+        check_known(view, named)
+        chosen = named or [each.id for each in view.nodes]
+        responding = [node for node in chosen if node in view.reports]
         # This also skips the nodes of older releases, which lack the operation.
-        partitioned = [node for node in responding if nodes.reports[node].partition]
-        done, failed = await nodes.ask_each(partitioned, "admin.heal", {})
+        partitioned = [node for node in responding if view.reports[node].partition]
+        done, failed = await site.ask_each(partitioned, "admin.heal", {})
     healed = [node for node, response in done.items() if response["healed"]]
-    unreachable = [node for node in chosen if node in nodes.away]
+    unreachable = [node for node in chosen if node in view.away]
     document = {"ok": True, "healed": healed, "unreachable": unreachable}
     if not cluster.is_json:
         for node in healed:
@@ -39,7 +41,7 @@ async def _heal(cluster: Cluster, named: Sequence[str]) -> None:
         if responding and not healed and not failed:
             click.echo(visible(f"There is no partition on {', '.join(responding)}."))
     for node in unreachable:
-        problem = f"{nodes.away[node]}. If it has a partition, that ends by itself or with a restart."
+        problem = f"{view.away[node]}. If it has a partition, that ends by itself or with a restart."
         if named:
             failed[node] = NoCluster(f"The node {problem}")
         else:

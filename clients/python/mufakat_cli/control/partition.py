@@ -6,11 +6,13 @@ import click
 from msgspec import convert, structs
 
 from ..advice import suggest
+from ..cluster_view import ClusterView, NodeView
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import CommandFailed
 from ..output import print_json, seconds, visible, warn
-from ..reports import PartitionReport, groups_losing_majority, isolated
-from .nodes import Nodes, nodes_of, raise_failures
+from ..reports import PartitionReport
+from ..site import Site
+from .nodes import check_known, check_release, raise_failures
 
 #: These equal the default and the limit of `POST /admin/partition`.
 PARTITION_SECONDS_DEFAULT = 60
@@ -39,12 +41,13 @@ def command(cluster: Cluster, node_ids: tuple[str, ...], *, length_seconds: int,
 
 
 async def _partition(cluster: Cluster, node_ids: Sequence[str], length_seconds: int, *, at_next_write: bool) -> None:
-    async with nodes_of(cluster) as nodes:
-        _check(nodes, node_ids)
+    async with Site(cluster.connection_info) as site:
+        view = await site.fetch_view()
+        _check(view, node_ids)
         body = {"seconds": length_seconds, "at_next_write": at_next_write}
-        done, failed = await nodes.ask_each(node_ids, "admin.partition", body)
+        done, failed = await site.ask_each(node_ids, "admin.partition", body)
     partitions = {node: convert(response["partition"], PartitionReport) for node, response in done.items()}
-    losing = groups_losing_majority(nodes.reports, {*isolated(nodes.reports), *partitions}) if partitions else {}
+    losing = view.lost_to_partitions(partitions) if partitions else {}
     document = {
         "ok": True,
         "partitions": {node: structs.asdict(each) for node, each in partitions.items()},
@@ -63,12 +66,12 @@ async def _partition(cluster: Cluster, node_ids: Sequence[str], length_seconds: 
         print_json(document)
 
 
-def _check(nodes: Nodes, node_ids: Sequence[str]) -> None:
+def _check(view: ClusterView[NodeView], node_ids: Sequence[str]) -> None:
     """Raises `CommandFailed` unless every node can be cut off, so that a mistake changes nothing."""
-    nodes.check_known(node_ids)
+    check_known(view, node_ids)
     for node in node_ids:
-        nodes.check_release(node)
-    if disabled := [node for node in node_ids if not nodes.reports[node].partitions_allowed]:
+        check_release(view, node)
+    if disabled := [node for node in node_ids if not view.reports[node].partitions_allowed]:
         raise CommandFailed(
             f"Partitions are disabled on {', '.join(disabled)}, so nothing was changed. On a test cluster, set "
             "MUFAKAT_ALLOW_PARTITIONS=true and restart the nodes."

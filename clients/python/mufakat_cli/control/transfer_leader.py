@@ -5,12 +5,12 @@ from collections.abc import Mapping
 import click
 
 from ..advice import suggest
+from ..cluster_view import ClusterView, NodeView
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import BadUsage, CommandFailed, NoCluster
 from ..output import visible
-from ..reports import groups_losing_majority, isolated
-from ..site import leader_of, members_of
-from .nodes import Nodes, nodes_of
+from ..site import Site
+from .nodes import check_known, check_release, report_of
 
 GROUPS = ("lock", "queue", "cache")
 
@@ -34,16 +34,17 @@ def command(cluster: Cluster, *, group: str | None, to: str | None) -> None:
 
 
 async def _transfer(cluster: Cluster, group: str | None, to: str | None) -> Mapping[str, object]:
-    async with nodes_of(cluster) as nodes:
-        group = (group or GROUPS[0]) if to is None else _group_of_successor(nodes, to, group)
-        return await nodes.ask(_node_to_ask(nodes, group), "admin.transfer_leader", {"group": group, "to": to})
+    async with Site(cluster.connection_info) as site:
+        view = await site.fetch_view()
+        group = (group or GROUPS[0]) if to is None else _group_of_successor(view, to, group)
+        return await site.ask(_node_to_ask(view, group), "admin.transfer_leader", {"group": group, "to": to})
 
 
-def _group_of_successor(nodes: Nodes, to: str, group: str | None) -> str:
+def _group_of_successor(view: ClusterView[NodeView], to: str, group: str | None) -> str:
     """Returns the group that `to` will lead. Raises `CommandFailed` if it cannot take over."""
-    nodes.check_known([to])
-    report = nodes.report_of(to)
-    if to in isolated(nodes.reports):
+    check_known(view, [to])
+    report = report_of(view, to)
+    if to in view.isolated:
         raise CommandFailed(f"{to} is partitioned, so it cannot lead. {suggest('heal')} ends the partition.")
     for each in GROUPS if group is None else (group,):
         if each in report.groups:
@@ -52,20 +53,15 @@ def _group_of_successor(nodes: Nodes, to: str, group: str | None) -> str:
     raise BadUsage(f"{to} does not serve {wanted}. {suggest('status')} shows the nodes of each group.")
 
 
-def _node_to_ask(nodes: Nodes, group: str) -> str:
+def _node_to_ask(view: ClusterView[NodeView], group: str) -> str:
     """Returns the leader if it has contact with its peers, and otherwise a node that will hear of the next leader."""
-    cut = isolated(nodes.reports)
-    if missing := groups_losing_majority(nodes.reports, cut).get(group):
+    if missing := view.lost_to_partitions().get(group):
         advice = f"{suggest('heal')} ends the partition."
         raise NoCluster(f"`{group}` has no majority without {', '.join(missing)}. {advice}")
-    members = members_of(nodes.status)
-    usable = [
-        each.node for each in members if each.group == group and each.known and each.membership == "voter"
-        if each.node not in cut
-    ]  # fmt: skip
+    usable = [each.id for each in view.voters(group) if each.report_of(group) and not each.fault]
     if not usable:
         raise NoCluster(f"No voter of `{group}` is available. See {suggest('status')}.")
-    leader = leader_of(members, group)
+    leader = view.leader_of(group)
     chosen = leader if leader in usable else usable[0]
-    nodes.check_release(chosen)
+    check_release(view, chosen)
     return chosen

@@ -13,7 +13,7 @@ from mufakat_server.common.settings.parsers import join_address, parse_node_id
 from ..access import LOOPBACK_HOSTS, address_of
 from ..backends.backend import Backend
 from ..errors import ClusterError, Conflict, UsageError
-from ..inspection.cluster_view import ClusterMember, cluster_view_of
+from ..inspection.cluster_view import LocalNode, cluster_view_of
 from ..inspection.waiting import poll, wait_for_shutdown, wait_live, wait_votes
 from ..node_client import NodeClient, first_response, of_cluster
 from ..printing import echo, table
@@ -110,10 +110,10 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
     groups = [group] if is_separated else backend.topology.groups()
     for member in cluster_view_of(backend, group).nodes:
         # Clean up after an interrupted command: remove each added node that is not a member of all `groups`.
-        if member.node.id not in backend.topology.added or _stop_added(context, member.node.id):
+        if member.id not in backend.topology.added or _stop_added(context, member.id):
             continue
         if len({member.memberships.get(each, "none") != "none" for each in groups}) > 1:
-            remove_member(context, target, member.node.id)
+            remove_member(context, target, member.id)
     backend = context.require_backend()
     while len(ids := _member_ids(backend, group, count)) != count:
         if len(ids) < count:
@@ -138,7 +138,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
 def _member_ids(backend: Backend, group: str, count: int) -> list[str]:
     """Returns the ids of the group's members. Raises ClusterError if their number cannot change to `count`."""
     view = cluster_view_of(backend, group)
-    ids = [member.node.id for member in view.members(group)]
+    ids = [member.id for member in view.members(group)]
     # Check this before a new node starts, because that node would keep running without joining the group.
     if len(ids) != count and not view.has_majority(group):
         raise ClusterError(f"The group {group} needs a majority to change its size. {' '.join(view.absences(group))}")
@@ -279,7 +279,7 @@ def _recipients(context: LauncherContext, target: Target, node_id: str = "") -> 
         return
     # If `node_id` is in one of the sets, skip the others.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
-    own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
+    own = [member.node.groups for member in view.nodes if member.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
         yield _responding(backend, [each for each in view.nodes if each.node.groups == groups], node_id)
 
@@ -308,11 +308,11 @@ def _remote_recipients(target: Target, node_id: str) -> Iterator[Sequence[NodeCl
         yield [each.client for each in nodes if each.report.hosted == groups]
 
 
-def _responding(backend: Backend, members: list[ClusterMember], node_id: str) -> list[NodeClient]:
+def _responding(backend: Backend, members: list[LocalNode], node_id: str) -> list[NodeClient]:
     silent = [member for member in members if member.report is None and member.process.is_running]
     reachable = [member for member in members if member.report is not None]
     if not reachable and silent:
-        raise ClusterError(f"{silent[0].node.id}: {silent[0].reasons()['']}")
+        raise ClusterError(f"{silent[0].id}: {silent[0].reasons()['']}")
     # Try connected members first. Removed nodes have old member lists, and `node_id` may exit when it is removed.
-    reachable.sort(key=lambda member: (bool(member.fault), member.node.id == node_id, member.is_removed))
+    reachable.sort(key=lambda member: (bool(member.fault), member.id == node_id, member.is_removed))
     return [backend.client(member.node) for member in reachable]

@@ -1,16 +1,19 @@
 """Implements the commands for individual nodes: `start`, `stop`, `kill`, `kill-leader`, `freeze` and `thaw`."""
 
+import os
+import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
+
+import click
 
 from mufakat_cli.reports import GroupReport
 
 from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
 from ..home import DOWN, UP, Cluster, Home
-from ..inspection.cluster_view import ClusterView, cluster_view_of
-from ..inspection.quorum import confirm_outage
+from ..inspection.cluster_view import LocalView, cluster_view_of
 from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 from ..node_client import fetch_statuses
 from ..printing import echo
@@ -67,7 +70,7 @@ def _faults(backend: Backend, nodes: Sequence[Node]) -> dict[str, str]:
     if not any(backend.process_of(node).is_running for node in nodes):
         return {}
     members = cluster_view_of(backend).nodes
-    return {each.node.id: each.describe_absence() for each in members if each.node in nodes and each.fault}
+    return {each.id: each.describe_absence() for each in members if each.node in nodes and each.fault}
 
 
 def _known_cluster(home: Home) -> Cluster:
@@ -79,7 +82,7 @@ def _known_cluster(home: Home) -> Cluster:
 def stop_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
     """Stops nodes gracefully. Each node finishes its work and transfers its leadership.
 
-    `is_forced` skips the check that each group keeps its majority (`services.tools.launcher.inspection.quorum`).
+    `is_forced` skips the check that each group keeps its majority.
     """
     _end_nodes(context, node_ids, is_kill=False, is_forced=is_forced)
 
@@ -93,7 +96,7 @@ def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bo
     nodes = _find_nodes(backend, node_ids)
     # Prompt the user before taking the file lock. The lock would block `mufakat start` in another terminal.
     if not is_forced:
-        confirm_outage(cluster_view_of(backend), node_ids)
+        _confirm_outage(cluster_view_of(backend), node_ids)
     with context.home.exclusive():
         processes = {node.id: backend.process_of(node) for node in nodes}
         # Include nodes with an unknown state, so that the backend reports the problem.
@@ -112,12 +115,46 @@ def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bo
             echo(f"{node.id} {'was killed' if is_kill else ended}. {_restart_hint(backend, node)}")
 
 
+def _confirm_outage(view: LocalView, node_ids: Collection[str]) -> None:
+    """Warns and asks for confirmation if stopping the nodes causes an outage. Raises ClusterError on a "no".
+
+    Without a terminal the command continues, so that scripts that stop nodes without `--force` keep working.
+    """
+    warnings = view.outages(node_ids)
+    if not warnings:
+        return
+    click.echo("\n".join(f"Warning: {each}" for each in warnings), err=True)
+    if not _can_ask():
+        return
+    try:
+        is_agreed = click.confirm("Continue?", err=True)
+    except click.Abort as abort:
+        # click raises `Abort` for both Ctrl-C and end of input.
+        if isinstance(abort.__context__, KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        is_agreed = False
+    if not is_agreed:
+        raise ClusterError("Nothing was changed. `--force` skips the confirmation.")
+
+
+def _can_ask() -> bool:
+    """Returns True if a person can see a question and answer it."""
+    if not (sys.stdin and sys.stdin.isatty() and sys.stderr and sys.stderr.isatty()):
+        return False
+    try:
+        # Ask only in the foreground, because a background job is suspended when it reads from its terminal.
+        return sys.platform == "win32" or os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:
+        # stdin is not the controlling terminal of this process, so reading from it cannot suspend the process.
+        return True
+
+
 def freeze_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
     """Pauses nodes until `thaw_nodes`. `is_forced` is as in `stop_nodes`."""
     backend = context.require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
     if not is_forced:
-        confirm_outage(cluster_view_of(backend), node_ids)
+        _confirm_outage(cluster_view_of(backend), node_ids)
     with context.home.exclusive():
         processes = backend.processes()
         if down := [f"{node.id} ({processes[node.id].state})" for node in nodes if not processes[node.id].is_running]:
@@ -176,7 +213,7 @@ def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False
     member = view.find(leader_id)
     assert member is not None
     if not is_forced:
-        confirm_outage(view, [leader_id])
+        _confirm_outage(view, [leader_id])
     with context.home.exclusive():
         killed_at = time.monotonic()
         backend.kill(member.node)
@@ -188,15 +225,15 @@ def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False
     echo(_restart_hint(backend, member.node))
 
 
-def _require_majority(backend: Backend, view: ClusterView, group: str, killed: str) -> None:
+def _require_majority(backend: Backend, view: LocalView, group: str, killed: str) -> None:
     """Raises ClusterError if too few voters are left for an election. `view` is from before the kill."""
     voters = view.voters(group)
     if not view.has_majority(group, without=[killed]):
-        absent = [each for each in voters if each.node.id == killed or each.absence]
+        absent = [each for each in voters if each.id == killed or each.absence]
         left = len(voters) - len(absent)
         hints = " ".join(
-            f"{each.node.id} {each.describe_absence()}."
-            if each.fault and each.node.id != killed
+            f"{each.id} {each.describe_absence()}."
+            if each.fault and each.id != killed
             else _restart_hint(backend, each.node)
             for each in absent
         )

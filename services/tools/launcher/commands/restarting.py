@@ -10,8 +10,7 @@ from collections.abc import Sequence
 
 from ..backends.backend import Backend
 from ..errors import ClusterError
-from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
-from ..inspection.quorum import outages
+from ..inspection.cluster_view import LocalNode, LocalView, cluster_view_of
 from ..inspection.waiting import ELECTION_SECONDS_MAX, poll, wait_live, wait_ready
 from ..node_client import SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import echo
@@ -57,7 +56,7 @@ def _restart_next(context: LauncherContext, left: Sequence[Node], done_count: in
         backend.check_restart()
         members = _choose(backend, [backend.topology.node(node.id) for node in left], is_forced=is_forced)
         nodes = [member.node for member in members]
-        roles = ", ".join(f"{member.node.id} ({_role(member)})" for member in members)
+        roles = ", ".join(f"{member.id} ({_role(member)})" for member in members)
         echo(f"[{done_count + len(nodes)}/{done_count + len(left)}] Restarting {roles}.")
         began = time.monotonic()
         for node_id in sorted(backend.restart(*nodes)):
@@ -73,7 +72,7 @@ def _restart_next(context: LauncherContext, left: Sequence[Node], done_count: in
     return nodes
 
 
-def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[ClusterMember]:
+def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[LocalNode]:
     """Returns the nodes to restart now. Raises ClusterError if a group would lose its majority."""
     # A voter may be unready only because of an election, or because it is still catching up. So look again.
     for _ in poll(ELECTION_SECONDS_MAX):
@@ -83,16 +82,16 @@ def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[
             return absent
         unready = _unready_without_report(backend, view)
         # A leader goes last, so that its group needs only one election.
-        member = min(members, key=lambda it: (it.node.id not in unready, not it.reasons(), len(_led_groups(it))))
+        member = min(members, key=lambda it: (it.id not in unready, not it.reasons(), len(_led_groups(it))))
         if is_forced:
             return [member]
-        node_id = member.node.id
-        if lost := _lost_groups(view, member, [node_id]):
+        node_id = member.id
+        if lost := view.lost_without([node_id], member.memberships):
             named = ", ".join(f"`{group}`" for group in lost)
             problems = [f"{named} would have no majority without it.", *view.absences(*lost)]
             break
-        problems = outages(view, [node_id])
-        if not problems and _lost_groups(view, member, [node_id, *unready]):
+        problems = view.outages([node_id])
+        if not problems and view.lost_without([node_id, *unready], member.memberships):
             others = ", ".join(each for each in unready if each != node_id)
             problems = [f"The majority would depend on {others}, which cannot be confirmed as ready."]
         if not problems:
@@ -100,29 +99,23 @@ def _choose(backend: Backend, left: Sequence[Node], *, is_forced: bool) -> list[
     raise ClusterError(f"{node_id} was not restarted: {' '.join(problems)} `--force` restarts it anyway.")
 
 
-def _unready_without_report(backend: Backend, view: ClusterView) -> list[str]:
+def _unready_without_report(backend: Backend, view: LocalView) -> list[str]:
     """Returns the nodes that report no status and fail the public readiness check. All nodes report no status if the
     stored admin token is newer than theirs."""
     silent = [each.node for each in view.nodes if not each.report and not each.absence]
     return [node.id for node in silent if backend.client(node).probe("/readyz")[0] != 200]
 
 
-def _lost_groups(view: ClusterView, member: ClusterMember, without: Sequence[str]) -> list[str]:
-    """Returns the member's groups that have a majority only with the nodes in `without`."""
-    groups = member.memberships
-    return [group for group in groups if view.has_majority(group) and not view.has_majority(group, without=without)]
-
-
-def _without_majority(view: ClusterView, members: Sequence[ClusterMember]) -> list[str]:
+def _without_majority(view: LocalView, members: Sequence[LocalNode]) -> list[str]:
     groups = (group for each in members for group, membership in each.memberships.items() if membership != "none")
     return [group for group in groups if not view.has_majority(group)]
 
 
-def _led_groups(member: ClusterMember) -> list[str]:
+def _led_groups(member: LocalNode) -> list[str]:
     return [group for group in member.node.groups if (state := member.report_of(group)) and state.role == "leader"]
 
 
-def _role(member: ClusterMember) -> str:
+def _role(member: LocalNode) -> str:
     if member.absence or not member.report:
         return member.absence or "role unknown"
     return f"leader of {', '.join(led)}" if (led := _led_groups(member)) else "follower"

@@ -14,7 +14,7 @@ from mufakat_server.services.base.version import VERSION
 
 from ..access import access
 from ..backends.backend import Backend
-from ..inspection.cluster_view import ClusterMember, ClusterView
+from ..inspection.cluster_view import LocalNode, LocalView
 from ..logs.exits import Exit
 from ..printing import table
 
@@ -24,7 +24,7 @@ HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM"
 _EXAMPLE = '{"key": "A", "client_id": "client1", "ttl": 60}'
 
 
-def state_of(member: ClusterMember, group: str = "") -> str:
+def state_of(member: LocalNode, group: str = "") -> str:
     """Returns the STATE column of a node.
 
         running   is ready for requests          unready       runs, but is not ready
@@ -45,7 +45,7 @@ def state_of(member: ClusterMember, group: str = "") -> str:
     return "unready" if member.reasons() else "running"
 
 
-def status_json(backend: Backend | None, view: ClusterView | None) -> str:
+def status_json(backend: Backend | None, view: LocalView | None) -> str:
     record = backend.cluster.record if backend else None
     content = {
         "mode": record.mode if record else None,
@@ -58,9 +58,9 @@ def status_json(backend: Backend | None, view: ClusterView | None) -> str:
     return json.dumps(content, indent=2)
 
 
-def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
+def _json_row(backend: Backend, member: LocalNode) -> dict[str, Any]:
     return status_of_node(
-        member.node.id,
+        member.id,
         member.report,
         {group: member.memberships.get(group, "") for group in member.node.groups},
         address=_address(backend, member),
@@ -71,18 +71,18 @@ def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
     )
 
 
-def _exit(backend: Backend, member: ClusterMember) -> Exit | None:
+def _exit(backend: Backend, member: LocalNode) -> Exit | None:
     return backend.exit_of(member.node) if member.process.state in ("stopped", "dead") else None
 
 
-def status_text(backend: Backend, view: ClusterView) -> str:
+def status_text(backend: Backend, view: LocalView) -> str:
     """Returns a headline, a table with one row per node and group, and notes."""
     rows = [_row(backend, member, group) for member in view.nodes for group in member.node.groups]
     parts = (_headline(backend, view), table(HEADINGS, rows), *_remarks(backend, view))
     return "\n".join(parts)
 
 
-def _headline(backend: Backend, view: ClusterView) -> str:
+def _headline(backend: Backend, view: LocalView) -> str:
     record = backend.cluster.record
     versions = {*_versions(view).values()}
     version = f", version {versions.pop()}" if len(versions) == 1 else ""
@@ -95,29 +95,29 @@ def _headline(backend: Backend, view: ClusterView) -> str:
     )
 
 
-def _remarks(backend: Backend, view: ClusterView) -> list[str]:
+def _remarks(backend: Backend, view: LocalView) -> list[str]:
     """Returns the notes below the table, such as reasons why nodes are not ready, and the free disk space."""
     remarks = []
     for member in view.nodes:
         reasons = member.reasons() if member.process.is_running or member.report else {}
         too_new = member.report.needed_releases if member.report else {}
         reasons = {group: why for group, why in reasons.items() if group not in too_new}
-        remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
+        remarks += [f"{member.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
         if member.report and member.report.partition and not member.fault:
-            remarks.append(f"{member.node.id}: {member.describe_absence()}")
+            remarks.append(f"{member.id}: {member.describe_absence()}")
         if member.is_removed and member.process.is_running:
-            remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` stops it.")
+            remarks.append(f"{member.id} is no longer a member; `mufakat stop {member.id}` stops it.")
         if ended := _exit(backend, member):
-            remarks.append(f"{member.node.id} {ended}")
+            remarks.append(f"{member.id} {ended}")
         if member.process.problem:
-            remarks.append(f"{member.node.id}: {member.process.problem}")
+            remarks.append(f"{member.id}: {member.process.problem}")
         if member.process.state == "elsewhere":
-            remarks.append(f"{member.node.id} is a member that was not started from here.")
-    if too_old := view.too_old([member.node.id for member in view.nodes]):
+            remarks.append(f"{member.id} is a member that was not started from here.")
+    if too_old := view.too_old([member.id for member in view.nodes]):
         remarks.append(too_old)
     remarks += release_remarks(backend, view)
     remarks += version_remarks(view)
-    reports = [member.report for member in view.nodes if member.report]
+    reports = view.reports.values()
     if addresses := [report.redis for report in reports if report.redis]:
         scheme = "rediss" if access(backend.cluster.settings).is_encrypted else "redis"
         remarks.append(f"Redis's clients: {scheme}://{addresses[0]}")
@@ -134,7 +134,7 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
     return remarks
 
 
-def release_remarks(backend: Backend, view: ClusterView) -> list[str]:
+def release_remarks(backend: Backend, view: LocalView) -> list[str]:
     """Returns notes if the nodes run different releases, or a different release than this CLI."""
     versions = _versions(view)
     remarks = [note] if (note := differing(versions)) else []
@@ -143,17 +143,17 @@ def release_remarks(backend: Backend, view: ClusterView) -> list[str]:
     return remarks
 
 
-def _versions(view: ClusterView) -> dict[str, str]:
+def _versions(view: LocalView) -> dict[str, str]:
     """Returns the release version of each node that reports one."""
-    return {member.node.id: member.report.version for member in view.nodes if member.report and member.report.version}
+    return {id: report.version for id, report in view.reports.items() if report.version}
 
 
-def version_remarks(view: ClusterView) -> list[str]:
+def version_remarks(view: LocalView) -> list[str]:
     """Returns a note for each group that keeps an old log format because some members do not support the new one."""
     remarks = []
-    for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
+    for group in view.groups:
         members = view.members(group)
-        reports = {member.node.id: member.report_of(group) for member in members}
+        reports = {member.id: member.report_of(group) for member in members}
         newest = max((report.known for report in reports.values() if report), default=0)
         version = max((report.version for report in reports.values() if report), default=0)
         behind = [node_id for node_id, report in reports.items() if report is None or report.known < newest]
@@ -165,10 +165,10 @@ def version_remarks(view: ClusterView) -> list[str]:
     return remarks
 
 
-def _authentication(backend: Backend, view: ClusterView) -> str:
+def _authentication(backend: Backend, view: LocalView) -> str:
     """Returns "on" or "off" for the running nodes. Adds a note if a restart will change that state."""
     words = {True: "on", False: "off"}
-    reports = [member.report.authentication for member in view.nodes if member.report]
+    reports = [report.authentication for report in view.reports.values()]
     states = sorted({words[report] for report in reports if report is not None})
     kept = words[_has_authentication(backend)]
     now = " and ".join(states) or kept
@@ -179,19 +179,19 @@ def _has_authentication(backend: Backend) -> bool:
     return any(map(backend.cluster.settings.get, ("MUFAKAT_AUTH_TOKENS", "MUFAKAT_AUTH_TOKENS_FILE")))
 
 
-def _pid(member: ClusterMember) -> int | None:
+def _pid(member: LocalNode) -> int | None:
     return member.process.pid or (member.report.pid if member.report and member.process.state == "running" else None)
 
 
-def _address(backend: Backend, member: ClusterMember) -> str:
+def _address(backend: Backend, member: LocalNode) -> str:
     return join_address(*backend.address(member.node)) if member.node.client_port else NONE
 
 
-def _row(backend: Backend, member: ClusterMember, group: str) -> tuple[str, ...]:
+def _row(backend: Backend, member: LocalNode, group: str) -> tuple[str, ...]:
     membership = member.memberships.get(group) or NONE
     cells = status_cells("no" if membership == "none" else membership, member.report_of(group))
     process = (_address(backend, member), str(_pid(member) or NONE), state_of(member, group))
-    return member.node.id, group, *process, *map(str, cells)
+    return member.id, group, *process, *map(str, cells)
 
 
 def next_steps(backend: Backend) -> str:

@@ -157,7 +157,7 @@ def up(context: LauncherContext, options: UpOptions) -> Backend:
     nodes = [node for node in backend.topology.nodes if processes[node.id].is_running]
     seconds, found = wait_ready(backend, nodes, timeout_seconds=context.timeout_seconds)
     ids = {node.id for node in nodes}
-    removed = [member.node.id for member in found.nodes if member.is_removed and member.node.id in ids]
+    removed = [member.id for member in found.nodes if member.is_removed and member.id in ids]
     echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")
     if removed:
         echo(
@@ -281,7 +281,7 @@ def _up_running(context: LauncherContext, cluster: Cluster, options: UpOptions) 
         if len(missing) == len(processes):
             backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
         _start(context.home, backend)
-    elif set(missing) <= (removed := {each.node.id for each in cluster_view_of(backend).nodes if each.is_removed}):
+    elif set(missing) <= (removed := {each.id for each in cluster_view_of(backend).nodes if each.is_removed}):
         echo(f"The cluster is already up ({record}). {', '.join(sorted(removed))} is no longer a member.")
     else:
         states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)

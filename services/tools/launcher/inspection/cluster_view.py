@@ -1,15 +1,14 @@
-"""Queries a running cluster for its nodes and their membership in each Raft group.
+"""Builds the `ClusterView` of the local cluster from its processes and the nodes' reports.
 
 The *topology* is the list of nodes that `mufakat up` starts. It can differ from the members of a group, because
-members may have been added or removed later. The member list of a group is taken from its leader or, if there is no
-leader, from the most up-to-date node.
+members may have been added or removed later.
 """
 
-from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from mufakat_cli.reports import GroupReport, NodeReport, describe_partition, describe_too_old, latest_reports
+from mufakat_cli.cluster_view import ClusterView, NodeView
+from mufakat_cli.reports import GroupReport, NodeReport, latest_reports
 from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.services.server.process_file import probe_any_release
 
@@ -19,49 +18,20 @@ from ..node_client import PROBE_TIMEOUT_SECONDS, fetch_statuses
 from ..topology import Node
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterMember:
-    """One node of the cluster with its process state and reported status."""
+@dataclass(frozen=True)
+class LocalNode(NodeView):
+    """A node of the local cluster, with the state of its process."""
 
     node: Node
     process: NodeProcess
-    #: The node's `/status`, or a text that explains why it is unavailable.
-    status: NodeReport | str
-    #: The node's membership in each group: "voter", "learner", "none" (not a member) or "" (unknown).
-    memberships: dict[str, str]
-
-    @property
-    def report(self) -> NodeReport | None:
-        return None if isinstance(self.status, str) else self.status
-
-    @property
-    def is_removed(self) -> bool:
-        """True if the node was removed from all of its groups."""
-        return set(self.memberships.values()) == {"none"}
 
     @property
     def fault(self) -> str:
-        """Is "frozen" or "partitioned" if the node's process exists but cannot reach its peers, otherwise empty."""
-        if self.process.is_frozen:
-            return "frozen"
-        return "partitioned" if self.report and self.report.partition and self.report.partition.active else ""
+        return "frozen" if self.process.is_frozen else super().fault
 
     @property
     def absence(self) -> str:
-        """The `fault`, "stopped" or "dead". Empty if the node is available, or may only be slow."""
         return self.process.state if self.process.state in ("stopped", "dead") else self.fault
-
-    def describe_absence(self) -> str:
-        """Returns the `absence` and its remedy as the rest of a sentence about the node. Also describes a partition
-        that waits for the next write. Returns "" if there is nothing to describe."""
-        if self.process.is_frozen:
-            return f"is frozen; `mufakat thaw {self.node.id}` resumes it"
-        if self.report and (partition := describe_partition(self.report)):
-            return f"{partition}; `mufakat heal` ends this"
-        return f"is {self.absence}; `mufakat start {self.node.id}` starts it" if self.absence else ""
-
-    def report_of(self, group: str) -> GroupReport | None:
-        return self.report.groups.get(group) if self.report else None
 
     def reasons(self) -> dict[str, str]:
         """Returns the reasons why the node is not ready, by group. Ignores groups from which it was removed.
@@ -75,46 +45,13 @@ class ClusterMember:
         return {group: why for group, why in self.status.not_ready.items() if self.memberships.get(group) != "none"}
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterView:
-    """The nodes of a cluster at one moment. The nodes of the topology come first."""
-
-    nodes: tuple[ClusterMember, ...]
-
-    def members(self, group: str) -> list[ClusterMember]:
-        """Returns the members of a group. If the membership is unknown, returns the nodes that host the group."""
-        return [member for member in self.nodes if member.memberships.get(group, "none") != "none"]
-
-    def voters(self, group: str) -> list[ClusterMember]:
-        return [member for member in self.nodes if member.memberships.get(group) in ("voter", "")]
-
-    def has_majority(self, group: str, *, without: Collection[str] = ()) -> bool:
-        """Returns False if so many voters are absent, or named in `without`, that the group cannot elect a leader."""
-        voters = self.voters(group)
-        return sum(not each.absence and each.node.id not in without for each in voters) > len(voters) // 2
-
-    def absences(self, *groups: str) -> list[str]:
-        """Returns a sentence with advice for each absent voter of the groups."""
-        voters = {each.node.id: each for group in groups for each in self.voters(group)}
-        return [f"{node_id} {each.describe_absence()}." for node_id, each in voters.items() if each.absence]
-
-    def find(self, node_id: str) -> ClusterMember | None:
-        return next((member for member in self.nodes if member.node.id == node_id), None)
-
-    def leaders(self, group: str) -> dict[str, GroupReport]:
-        """Returns the members that claim to lead `group`, by id. Around an election there can be zero or two."""
-        reports = {member.node.id: member.report_of(group) for member in self.members(group)}
-        return {node_id: state for node_id, state in reports.items() if state and state.role == "leader"}
-
-    def too_old(self, node_ids: Collection[str]) -> str:
-        """Returns advice for each of `node_ids` that runs a release too old for its data, or "" if none does."""
-        reports = {member.node.id: member.report for member in self.nodes if member.report}
-        return " ".join(describe_too_old(reports, node_ids) or ())
+#: The nodes of the topology come first.
+LocalView = ClusterView[LocalNode]
 
 
 def cluster_view_of(
     backend: Backend, group: str = "", *, timeout_seconds: float = PROBE_TIMEOUT_SECONDS
-) -> ClusterView:
+) -> LocalView:
     """Queries the running nodes for their status and membership. `group` limits this to one group's nodes."""
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
@@ -133,7 +70,7 @@ def cluster_view_of(
     processes.update((node.id, backend.process_of(node)) for node in unmanaged)
     return ClusterView(
         tuple(
-            ClusterMember(node, processes[node.id], reports[node.id], _memberships(node, groups, views))
+            LocalNode(node.id, reports[node.id], _memberships(node, groups, views), node, processes[node.id])
             for node in (*nodes, *unmanaged)
         )
     )

@@ -16,7 +16,7 @@ from ..logs.view import LogLine, LogView
 from ..node_client import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import ProgressLine
 from ..topology import Node
-from .cluster_view import ClusterMember, ClusterView, cluster_view_of
+from .cluster_view import LocalNode, LocalView, cluster_view_of
 from .progress import StartupProgress
 
 Found = TypeVar("Found", bound=Sized)
@@ -83,13 +83,13 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
 
 def _wait(
     backend: Backend,
-    look: Callable[[ClusterView, float], Reasons],
+    look: Callable[[LocalView, float], Reasons],
     *,
     count: int,
     goal: str,
     timeout_seconds: float | None,
     stuck_seconds: float,
-) -> tuple[float, ClusterView]:
+) -> tuple[float, LocalView]:
     """Polls until `look(view, elapsed seconds)` returns no reason to wait. Returns the seconds and the last view.
 
     Fails after `timeout_seconds` if given, and otherwise after `stuck_seconds` without progress of any node.
@@ -107,15 +107,15 @@ def _wait(
             waited = time.monotonic() - began
             if not (waiting := look(view, waited)):
                 return waited, view
-            members = [member for member in view.nodes if member.node.id in waiting]
-            if faults := [f"{each.node.id} {each.describe_absence()}." for each in members if each.fault]:
+            members = [member for member in view.nodes if member.id in waiting]
+            if faults := [f"{each.id} {each.describe_absence()}." for each in members if each.fault]:
                 raise ClusterError(f"Not all nodes are {goal}. {' '.join(faults)}")
             silent = [each for each in members if not each.report and each.node in backend.topology.nodes]
             if ended := [each.node for each in silent if not each.process.is_running]:
                 check_running(backend, ended)
             if waited > REPORT_SECONDS:
-                waiting |= {each.node.id: {"": why} for each in silent if (why := _reading(backend, each.node))}
-            if sum(_advances(progress, each, waiting.get(each.node.id, {})) for each in view.nodes):
+                waiting |= {each.id: {"": why} for each in silent if (why := _reading(backend, each.node))}
+            if sum(_advances(progress, each, waiting.get(each.id, {})) for each in view.nodes):
                 advanced = waited
             if waited >= (timeout_seconds or advanced + stuck_seconds):
                 raise ClusterError(_describe_timeout(goal, waiting, waited, waited - advanced))
@@ -134,11 +134,11 @@ def _reading(backend: Backend, node: Node) -> str:
     return ""
 
 
-def _advances(progress: StartupProgress, member: ClusterMember, reasons: dict[str, str]) -> int:
+def _advances(progress: StartupProgress, member: LocalNode, reasons: dict[str, str]) -> int:
     """Returns the number of the node's groups that have made progress. Reaching the goal counts, too."""
     snapshots = {group: each.snapshot_index for group, each in member.report.groups.items()} if member.report else {}
     return sum(
-        progress.advance(member.node.id, group, reasons.get(group, ""), snapshots.get(group, 0))
+        progress.advance(member.id, group, reasons.get(group, ""), snapshots.get(group, 0))
         for group in ("", *member.node.groups)
     )
 
@@ -166,7 +166,7 @@ def wait_ready(
     *,
     timeout_seconds: float | None = None,
     stuck_seconds: float = STUCK_SECONDS_MAX,
-) -> tuple[float, ClusterView]:
+) -> tuple[float, LocalView]:
     """Waits until each node is ready in all groups of which it is a member. Ignores removed nodes.
 
     Returns the elapsed seconds and the final view of the cluster. Fails early if a node can never become ready,
@@ -174,13 +174,13 @@ def wait_ready(
     """
     ids = {node.id for node in nodes}
 
-    def look(view: ClusterView, waited: float) -> Reasons:
-        asked = [member for member in view.nodes if member.node.id in ids]
-        waiting = {each.node.id: why for each in asked if not each.is_removed and (why := each.reasons())}
+    def look(view: LocalView, waited: float) -> Reasons:
+        asked = [member for member in view.nodes if member.id in ids]
+        waiting = {each.id: why for each in asked if not each.is_removed and (why := each.reasons())}
         # A node's release may be too old to read its data. Wait for all nodes, to report every such node.
         if all(each.report for each in asked) and (too_old := view.too_old(waiting)):
             raise ClusterError(too_old)
-        reports = {each.node.id: each.report for each in asked if each.report}
+        reports = {each.id: each.report for each in asked if each.report}
         damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
         # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
         if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
@@ -206,13 +206,13 @@ def wait_live(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float
     """Waits until the nodes respond. Does not wait for readiness, which may depend on stopped nodes."""
     ids = {node.id for node in nodes}
 
-    def look(view: ClusterView, waited: float) -> Reasons:
-        silent = [each for each in view.nodes if each.node.id in ids and not each.report]
+    def look(view: LocalView, waited: float) -> Reasons:
+        silent = [each for each in view.nodes if each.id in ids and not each.report]
         for each in silent:
             if not each.fault:
                 # Unlike the view, this call raises Conflict if another node responds on the port.
                 backend.client(each.node).fetch_status()
-        return {each.node.id: each.reasons() for each in silent}
+        return {each.id: each.reasons() for each in silent}
 
     _wait(backend, look, count=len(ids), goal="up", timeout_seconds=timeout_seconds, stuck_seconds=STUCK_SECONDS_MAX)
 
@@ -220,7 +220,7 @@ def wait_live(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float
 def wait_votes(backend: Backend, node_id: str, groups: Sequence[str], *, timeout_seconds: float | None) -> float:
     """Waits until the member is a voter in each of `groups` that it hosts. Returns the elapsed seconds."""
 
-    def look(view: ClusterView, waited: float) -> Reasons:
+    def look(view: LocalView, waited: float) -> Reasons:
         member = view.find(node_id)
         if member is None:
             return {node_id: {"": "is not a member"}}
@@ -233,11 +233,11 @@ def wait_votes(backend: Backend, node_id: str, groups: Sequence[str], *, timeout
 
 
 def find_during_election(
-    look: Callable[[ClusterView], Found],
+    look: Callable[[LocalView], Found],
     backend: Backend,
     group: str,
-    needed: Callable[[ClusterView], int] = lambda _: 1,
-) -> tuple[Found, ClusterView]:
+    needed: Callable[[LocalView], int] = lambda _: 1,
+) -> tuple[Found, LocalView]:
     """Polls a group until `look` finds enough nodes, such as a leader. Returns these nodes and the last cluster view.
 
     `needed` says how many are enough. Gives up if too few nodes are running, if frozen or partitioned nodes prevent

@@ -27,7 +27,6 @@ from ..access import call
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError, UsageError, reason
-from ..inspection.cluster_view import ClusterMember, ClusterView
 from ..inspection.waiting import find_during_election
 from ..node_client import NodeClient
 from ..printing import ProgressLine
@@ -151,14 +150,9 @@ def _local_sources(backend: Backend, group: str) -> dict[str, _Source]:
 
 def _ready_member(backend: Backend, group: str) -> _Source:
     """Returns a ready member. Waits if an election may be in progress."""
-
-    def ready_members(view: ClusterView) -> list[ClusterMember]:
-        members = view.members(group)
-        return [each for each in members if (state := each.report_of(group)) and state.ready]
-
-    ready, view = find_during_election(ready_members, backend, group)
+    ready, view = find_during_election(lambda view: view.ready(group), backend, group)
     if not ready:
-        errors = [f"{each.node.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
+        errors = [f"{each.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
         why = f" ({'; '.join(errors)})" if errors else ""
         raise ClusterError(f"No node of the group {group!r} is ready{why}. `mufakat status` shows why.")
     members = [Reached(backend.client(each.node), each.report) for each in ready if each.report]

@@ -10,6 +10,7 @@ Damaged payloads need none of these steps. The running node replaces them (`payl
 
 from collections.abc import Sequence
 
+from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import NodeReport
 from mufakat_server.services.base.replicated.versions import PAYLOAD_FILES_SINCE
 from mufakat_server.services.queue import GROUP as QUEUE_GROUP
@@ -17,7 +18,7 @@ from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError
-from ..inspection.cluster_view import ClusterMember, ClusterView, cluster_view_of
+from ..inspection.cluster_view import LocalNode, cluster_view_of
 from ..inspection.waiting import (
     COPY_STUCK_SECONDS_MAX,
     find_during_election,
@@ -84,13 +85,13 @@ def _repair_remote(remote: Sequence[NodeClient], node_id: str) -> None:
     node = nodes.pop(node_id)
     if needed := node.report.needed_releases:
         raise ClusterError(f"Nothing was changed. The data is not damaged; install {next(iter(needed.values()))}.")
+    view = ClusterView.of({id: each.report for id, each in nodes.items()})
     helpers = {}
     for group, problem in node.report.refused.items():
         echo(f"{node_id}, group {group}: {problem}")
-        ready = [each for each in nodes.values() if each.report.is_ready(group)]
-        if not ready or 2 * len(ready) <= len(ready[0].report.groups[group].voters):
+        if len(ready := view.ready_voters(group, without=node_id)) < view.majority(group):
             raise ClusterError(f"Nothing was changed: a majority of `{group}` must be ready without {node_id}.")
-        helpers[group] = ready[0]
+        helpers[group] = nodes[ready[0].id]
     for group, helper in helpers.items():
         _readd(helper.client, node_id, helper.report.addresses.get(node_id) or str(node.client), group)
     if helpers:
@@ -116,23 +117,17 @@ def _replace_groups(client: NodeClient, backend: Backend, node: Node, problems: 
     backend.start(node)
 
 
-def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember:
+def _healthy_voter(backend: Backend, damaged: Node, group: str) -> LocalNode:
     """Returns a ready voter, after checking that a majority is ready without the damaged node.
 
     Waits if an election may be in progress.
     """
-
-    def ready_voters(view: ClusterView) -> list[ClusterMember]:
-        others = [member for member in view.voters(group) if member.node.id != damaged.id]
-        return [each for each in others if (state := each.report_of(group)) and state.ready]
-
-    def majority(view: ClusterView) -> int:
-        return len(view.voters(group)) // 2 + 1
-
-    ready, view = find_during_election(ready_voters, backend, group, majority)
-    voters, needed = view.voters(group), majority(view)
+    ready, view = find_during_election(
+        lambda view: view.ready_voters(group, without=damaged.id), backend, group, lambda view: view.majority(group)
+    )
+    voters, needed = view.voters(group), view.majority(group)
     if len(ready) < needed:
-        named = ", ".join(member.node.id for member in voters)
+        named = ", ".join(member.id for member in voters)
         raise ClusterError(
             f"Only {len(ready)} of the {len(voters)} voters of {group} ({named}) are ready. The repair needs "
             f"{needed}, not counting {damaged.id}, so that no acknowledged write is lost. Start or repair the others "
