@@ -1,13 +1,12 @@
 """Queries every node of a cluster and combines the responses. A *site* means all nodes of all Raft groups.
 
 The first node that responds becomes the gateway. It lists all nodes and relays a stream (a WebSocket) to each of
-them, so one reachable port is enough. A node that does not respond is reported as `NoResponse`.
+them, so one reachable port is enough.
 """
 
 import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, NamedTuple
 
@@ -37,20 +36,8 @@ GATEWAYS_MAX = 2
 _ERRORS_BY_STATUS = {400: BadUsage, 503: NoCluster, 504: UnknownOutcome}
 _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name. Add it to MUFAKAT_ALLOWED_HOSTS."}
 
-
-@dataclass(frozen=True, slots=True)
-class NoResponse:
-    """A node that did not respond.
-
-    Attributes:
-        why: the reason, as a phrase that follows the node's name, such as "does not respond".
-    """
-
-    why: str
-
-
-#: The response of each node, by node id.
-NodeResponses = Mapping[str, dict[str, Any] | NoResponse]
+#: The response of each node, by node id. A text says why there is none, and follows the node's name in a sentence.
+NodeResponses = Mapping[str, dict[str, Any] | str]
 
 
 class Outcomes(NamedTuple):
@@ -115,7 +102,7 @@ class Site:
             NoCluster: no node can be reached.
             CommandFailed: the token is invalid or does not allow an operation.
         """
-        answers: dict[str, list[dict[str, Any] | NoResponse]] = {}
+        answers: dict[str, list[dict[str, Any] | str]] = {}
         for _ in range(GATEWAYS_MAX):
             gateway = await self._open_gateway()
             nodes = sorted(gateway.nodes)
@@ -127,7 +114,7 @@ class Site:
             }
             found = await asyncio.gather(*(self._ask(gateway, node, operations, body, added[node]) for node in added))
             answers = dict(sorted((answers | dict(zip(added, found, strict=True))).items()))
-            if not isinstance(answers.get(gateway.node, [None])[0], NoResponse):
+            if not isinstance(answers.get(gateway.node, [None])[0], str):
                 break
             # The gateway itself does not respond, so it cannot relay. Try another node.
             await asyncio.gather(gateway.close(), *(each.close() for each in self._streams.values()))
@@ -170,7 +157,7 @@ class Site:
 
     async def _ask(
         self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any], via: str = ""
-    ) -> list[dict[str, Any] | NoResponse]:
+    ) -> list[dict[str, Any] | str]:
         """Returns the responses of one node, in the order of the operations."""
         stream = gateway if node == gateway.node else self._streams.get(node)
         try:
@@ -178,19 +165,19 @@ class Site:
                 stream = await open_websocket(self._session, gateway.address, self._headers, node, via=via)
                 self._streams[node] = stream
             if stream.node != node:
-                return [NoResponse(f"is not at its address: {stream.node} responds there")] * len(operations)
+                return [f"is not at its address: {stream.node} responds there"] * len(operations)
             sent_s = time.time()
             asked = (stream.ask(operation, body, None, RESPONSE_SECONDS) for operation in operations)
             answers = await asyncio.gather(*asked)
         except (NodeLost, Unreachable, NoWebSocket):
-            return [NoResponse("does not respond")] * len(operations)
+            return ["does not respond"] * len(operations)
         for operation, response in zip(operations, answers, strict=True):
             if operation == "node.elections" and response.status == 200:
                 self.clocks.setdefault(node, ClockOffset()).add(sent_s, response.body["now"], time.time())
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
         return [
-            each.body if each.status == 200 else NoResponse(f"returns an error: {each.body['detail']}")
+            each.body if each.status == 200 else f"returns an error: {each.body['detail']}"
             for each in answers
         ]
 
@@ -242,10 +229,8 @@ class Site:
 
 def view_of(status: NodeResponses) -> ClusterView[NodeView]:
     """Converts the responses to `node.status`."""
-    return ClusterView.of(
-        {id: each.why if isinstance(each, NoResponse) else convert(each, NodeReport) for id, each in status.items()}
-    )
+    return ClusterView.of(convert(status, dict[str, NodeReport | str]))
 
 
-def _members_in(response: Mapping[str, Any] | NoResponse) -> Iterable[str]:
-    return () if isinstance(response, NoResponse) else response.get("members", ())
+def _members_in(response: Mapping[str, Any] | str) -> Iterable[str]:
+    return () if isinstance(response, str) else response.get("members", ())

@@ -2,11 +2,9 @@
 
 from typing import Any
 
-from mufakat_cli.site import NoResponse
-
 NODES = ("a", "b", "c")
 LOCAL = ("http://127.0.0.1:8000",)
-Answers = dict[str, dict[str, Any] | NoResponse]
+Answers = dict[str, dict[str, Any] | str]
 
 
 def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
@@ -23,6 +21,6 @@ def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
     return {"now": now, "groups": {"lock": {"elections": [{"term": each, "began_at": now} for each in range(count)]}}}
 
 
-AWAY = NoResponse("does not respond")
+AWAY = "does not respond"
 LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
 DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"}}

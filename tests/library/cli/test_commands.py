@@ -26,7 +26,7 @@ from mufakat_cli.commands import DATA, AllCommands, choose
 from mufakat_cli.errors import CommandFailed
 from mufakat_cli.lock.wait_graph import WaitGraph
 from mufakat_cli.queue.commands import Moment
-from mufakat_cli.site import NoResponse, view_of
+from mufakat_cli.site import view_of
 from mufakat_cli.values import value_of
 from tests.helpers import code_blocks
 from tests.library.adapters import BIN, MUFAKAT
@@ -543,10 +543,10 @@ def test_unreachable_member_is_listed_in_the_status():
         members = {"voters": ["a", "b", "c"], "learners": []}
         return {"role_name": role, "term": term, "leader": leader, "commit_index": 1, **members}
 
-    told: dict[str, dict[str, Any] | NoResponse] = {
+    told: dict[str, dict[str, Any] | str] = {
         "a": {"id": "a", "groups": {"lock": group("follower", 2, "b")}, "not_ready": {"lock": "5 behind"}},
         "b": {"id": "b", "groups": {"lock": group("leader", 2, "b")}, "refused": {"cache": "damaged"}},
-        "c": NoResponse("does not respond"),
+        "c": "does not respond",
         "d": {"id": "d", "groups": {"lock": group("follower", 1, "c")}},
     }
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from mufakat_cli.commands import DATA
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
-from mufakat_cli.site import NoResponse, Site
+from mufakat_cli.site import Site
 from mufakat_server.raft.admission.messages import JoinRequest
 from mufakat_server.raft.admission.reasons import GROUP_EXISTS, other_disk, reverted
 from tests.library.cli.node_answers import AWAY, DAMAGED, LEADERLESS, LOCAL, NODES, Answers, elections, status
@@ -24,7 +24,7 @@ from tests.services.releases import NEXT
 def findings(
     *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0, ready: int = 6,
     holds: int = 79, dead_elsewhere: int = 0,
-    addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | NoResponse,
+    addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | str,
 ) -> str:  # fmt: skip
     """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
@@ -147,7 +147,7 @@ def test_one_ready_node_proves_that_its_group_works():
 @pytest.mark.parametrize(
     ("d", "what"),
     [
-        (NoResponse("is not at its address: x responds there"), "d is not at its address: x responds there."),
+        ("is not at its address: x responds there", "d is not at its address: x responds there."),
         (status(), "d is not connected to the leader of `lock`."),
     ],
 )
@@ -237,7 +237,7 @@ async def test_other_node_at_a_members_address_is_detected():
         async with Site(ConnectionInfo((node.address,), None)) as site:
             (answers,) = await site.ask_all("node.status")
 
-    assert answers["d"] == NoResponse("is not at its address: n responds there")
+    assert answers["d"] == "is not at its address: n responds there"
     assert isinstance(answers["n"], dict)
 
 

@@ -11,7 +11,6 @@ import pytest
 
 from mufakat_cli.elections import render_election
 from mufakat_cli.output import console
-from mufakat_cli.site import NoResponse
 from mufakat_cli.timeline import elections_of
 from mufakat_cli.top import figures_of
 from mufakat_cli.watch import Sample, WatchView
@@ -34,7 +33,7 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
 
 #: The clock of `c` is an hour ahead.
 TOLD = {
-    "a": NoResponse("does not respond"),
+    "a": "does not respond",
     "b": remembered(100.0, 90.0, 50, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 20, "b"),
                     ("committed", 50, "b")),
     "c": remembered(3700.0, 3690.005, 60, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 25, "b")),
@@ -112,7 +111,7 @@ def test_rates_are_summed_and_latency_is_the_maximum_over_nodes():
     first = {"columns": {"lock.requests_per_s": [1.0, 2.0], "lock.write_p99_ms": [9.0, 5.0], "lock.held": [3, 3]}}
     second = {"columns": {"lock.requests_per_s": [4.0], "lock.write_p99_ms": [None], "lock.held": [3], "lag": [1.0]}}
 
-    found = figures_of({"a": first, "b": second, "c": NoResponse("does not respond")})
+    found = figures_of({"a": first, "b": second, "c": "does not respond"})
 
     assert {"lock": {"requests_per_s": 6.0, "write_p99_ms": 5.0, "held": 3}} == found
 

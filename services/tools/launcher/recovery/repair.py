@@ -8,7 +8,8 @@ healthy without this node, because such a majority has every acknowledged write.
 Damaged payloads need none of these steps. The running node replaces them (`payload_repair.py`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from mufakat_cli.cluster_view import ClusterView
 from mufakat_cli.reports import NodeReport
@@ -18,7 +19,7 @@ from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError
-from ..inspection.cluster_view import LocalNode, cluster_view_of
+from ..inspection.cluster_view import cluster_view_of
 from ..inspection.waiting import (
     COPY_STUCK_SECONDS_MAX,
     find_during_election,
@@ -29,8 +30,7 @@ from ..inspection.waiting import (
 )
 from ..node_client import SLOW_PROBE_TIMEOUT_SECONDS, NodeClient
 from ..printing import echo
-from ..resolver import reach, remote_of, survey
-from ..topology import Node
+from ..resolver import Reached, reach, remote_of, survey
 from .payload_repair import repair_payloads
 
 
@@ -57,9 +57,10 @@ def repair_node(context: LauncherContext, node_id: str, address: str = "") -> No
             raise ClusterError(f"Nothing was changed: {node_id} {report}. Repeat the command.")
         if report.needed_releases:
             raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
-        problems = report.refused
-        if problems:
-            _replace_groups(client, backend, node, problems)
+        if problems := report.refused:
+            _replace_groups(Reached(client, report), partial(_local_helper, backend, node_id))
+            backend.stop(node)
+            backend.start(node)
     if problems:
         seconds, _ = wait_ready(
             backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
@@ -85,65 +86,53 @@ def _repair_remote(remote: Sequence[NodeClient], node_id: str) -> None:
     node = nodes.pop(node_id)
     if needed := node.report.needed_releases:
         raise ClusterError(f"Nothing was changed. The data is not damaged; install {next(iter(needed.values()))}.")
-    view = ClusterView.of({id: each.report for id, each in nodes.items()})
-    helpers = {}
-    for group, problem in node.report.refused.items():
-        echo(f"{node_id}, group {group}: {problem}")
-        if len(ready := view.ready_voters(group, without=node_id)) < view.majority(group):
-            raise ClusterError(f"Nothing was changed: a majority of `{group}` must be ready without {node_id}.")
-        helpers[group] = nodes[ready[0].id]
-    for group, helper in helpers.items():
-        _readd(helper.client, node_id, helper.report.addresses.get(node_id) or str(node.client), group)
-    if helpers:
-        _put_aside(node.client)
+    if node.report.refused:
+        _replace_groups(node, partial(_remote_helper, nodes, node_id))
     try:
         _finish_with_payloads(node.client, node.report)
     finally:
-        if helpers:
+        if node.report.refused:
             echo(f"Restart {node_id}. It then copies the data from the other nodes.")
 
 
-def _replace_groups(client: NodeClient, backend: Backend, node: Node, problems: dict[str, str]) -> None:
-    """Restarts the node without its data of the damaged groups."""
+def _replace_groups(damaged: Reached, find_helper: Callable[[str], Reached]) -> None:
+    """Prepares the node to restart without its damaged groups. Changes nothing unless each of them has a helper."""
+    node_id, problems = damaged.report.id, damaged.report.refused
     for group, problem in problems.items():
-        echo(f"{node.id}, group {group}: {problem}")
-    helpers = {group: _healthy_voter(backend, node, group) for group in problems}
-    for group, helper in helpers.items():
-        assert helper.report is not None
-        address = helper.report.addresses.get(node.id) or f"{backend.host}:{node.client_port}"
-        _readd(backend.client(helper.node, SLOW_PROBE_TIMEOUT_SECONDS), node.id, address, group)
-    _put_aside(client)
-    backend.stop(node)
-    backend.start(node)
+        echo(f"{node_id}, group {group}: {problem}")
+    helpers = {group: find_helper(group) for group in problems}
+    for group, (client, report) in helpers.items():
+        # A group rejects a known member whose data was replaced, so remove the node and add it again.
+        address = report.addresses.get(node_id) or str(damaged.client)
+        client.ask("/admin/members", {"remove": {"id": node_id, "group": group}})
+        client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
+        echo(f"{node_id} was added to {group} again.")
+    for group, aside in damaged.client.ask("/admin/repair", {})["put_aside"].items():
+        echo(f"The damaged files of {group} are kept in {aside}.")
 
 
-def _healthy_voter(backend: Backend, damaged: Node, group: str) -> LocalNode:
+def _remote_helper(nodes: Mapping[str, Reached], node_id: str, group: str) -> Reached:
+    view = ClusterView.of({id: each.report for id, each in nodes.items()})
+    if len(ready := view.ready_voters(group, without=node_id)) < view.majority(group):
+        raise ClusterError(f"Nothing was changed: a majority of `{group}` must be ready without {node_id}.")
+    return nodes[ready[0].id]
+
+
+def _local_helper(backend: Backend, node_id: str, group: str) -> Reached:
     """Returns a ready voter, after checking that a majority is ready without the damaged node.
 
     Waits if an election may be in progress.
     """
     ready, view = find_during_election(
-        lambda view: view.ready_voters(group, without=damaged.id), backend, group, lambda view: view.majority(group)
+        lambda view: view.ready_voters(group, without=node_id), backend, group, lambda view: view.majority(group)
     )
     voters, needed = view.voters(group), view.majority(group)
     if len(ready) < needed:
         named = ", ".join(member.id for member in voters)
         raise ClusterError(
             f"Only {len(ready)} of the {len(voters)} voters of {group} ({named}) are ready. The repair needs "
-            f"{needed}, not counting {damaged.id}, so that no acknowledged write is lost. Start or repair the others "
+            f"{needed}, not counting {node_id}, so that no acknowledged write is lost. Start or repair the others "
             "first. If a majority is permanently lost, use `mufakat recover` to rebuild the group from one disk, or "
             "`mufakat restore` with a backup."
         )
-    return ready[0]
-
-
-def _readd(client: NodeClient, node_id: str, address: str, group: str) -> None:
-    """Removes the node and adds it again, because a group rejects a known member whose data was replaced."""
-    client.ask("/admin/members", {"remove": {"id": node_id, "group": group}})
-    client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
-    echo(f"{node_id} was added to {group} again.")
-
-
-def _put_aside(client: NodeClient) -> None:
-    for group, aside in client.ask("/admin/repair", {})["put_aside"].items():
-        echo(f"The damaged files of {group} are kept in {aside}.")
+    return Reached(backend.client(ready[0].node, SLOW_PROBE_TIMEOUT_SECONDS), view.reports[ready[0].id])
