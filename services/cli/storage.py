@@ -11,8 +11,7 @@ import click
 from mufakat_server.raft.storage.dump import Found, dump
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import UsageError
-from mufakat_server.services.tools.launcher.printing import echo
-from mufakat_server.services.tools.launcher.recovery.byte_progress import showing
+from mufakat_server.services.tools.launcher.printing import echo, showing
 from mufakat_server.services.tools.launcher.recovery.data_folders import found_in, quoted, reading_under
 from mufakat_server.services.tools.launcher.recovery.repair import repair_node
 from mufakat_server.services.tools.offline.verification import verify_with_payloads

@@ -7,6 +7,7 @@ them, so one reachable port is enough.
 import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from math import inf
 from types import TracebackType
 from typing import Any, NamedTuple
 
@@ -20,7 +21,6 @@ from mufakat._connection.sessions import open_session
 from mufakat._connection.websocket import NoWebSocket, WebSocketLink, open_websocket
 
 from .advice import suggest
-from .clock import ClockOffset
 from .cluster_view import ClusterView, NodeView
 from .connection import ConnectionInfo
 from .errors import TOKEN_WANTED, BadUsage, CommandFailed, NoCluster, UnknownOutcome
@@ -45,6 +45,28 @@ class Outcomes(NamedTuple):
 
     done: dict[str, Mapping[str, object]]
     failed: dict[str, CommandFailed]
+
+
+class ClockOffset:
+    """Estimates the offset between this host's clock and a node's clock.
+
+    A node reads its clock between the request and the response, so each round trip gives a lower and an upper bound
+    of the offset. The fastest request and the fastest response give the tightest bounds.
+    """
+
+    def __init__(self) -> None:
+        self._least_s, self._most_s = -inf, inf
+        #: The time by which this host's clock is ahead of the node's.
+        self.seconds = 0.0
+
+    def add(self, sent_s: float, node_s: float, received_s: float) -> None:
+        """Adds a round trip. `node_s` is the time in the response. All times are Unix times."""
+        least_s, most_s = sent_s - node_s, received_s - node_s
+        # If the bounds contradict the earlier ones, a clock was set or has drifted.
+        if least_s > self._most_s or most_s < self._least_s:
+            self._least_s, self._most_s = -inf, inf
+        self._least_s, self._most_s = max(least_s, self._least_s), min(most_s, self._most_s)
+        self.seconds = (self._least_s + self._most_s) / 2
 
 
 class Site:

@@ -1,14 +1,16 @@
-"""Prints the output of the commands: messages, tables and progress. `log_view` prints the logs of nodes.
+"""Prints the output of the commands: messages, tables and progress. `logs.view` prints the logs of nodes.
 
 The output is plain text without colours. A terminal gets a progress bar; other outputs get a line now and then.
 """
 
 import sys
 import time
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, TypeVar
 
 from mufakat_cli.advice import advice
+from mufakat_cli.output import in_bytes
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -16,6 +18,9 @@ if TYPE_CHECKING:
 #: Interval of progress lines when the output is not a terminal.
 PROGRESS_SECONDS = 5.0
 BAR_WIDTH = 20
+ITEMS_PER_UPDATE = 512
+
+Item = TypeVar("Item")
 
 
 def echo(text: str) -> None:
@@ -33,11 +38,17 @@ def table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 class ProgressLine:
-    """Shows the progress of a long operation on one line."""
+    """Shows the progress of a long operation on one line. The end of a `with` block clears it."""
 
     def __init__(self) -> None:
         self._bar: Progress | None = None
         self._printed_at = time.monotonic()
+
+    def __enter__(self) -> "ProgressLine":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.clear()
 
     def update(self, text: str, fraction: float | None = None) -> None:
         """Shows `text`. `fraction` is the completed fraction of the work, if it is known."""
@@ -55,6 +66,22 @@ class ProgressLine:
         if self._bar is not None:
             self._bar.stop()
             self._bar = None
+
+
+@contextmanager
+def showing(step: str) -> Iterator[Callable[[int, int], None]]:
+    """Yields a function that shows a line such as "Verifying the backup: 1.0 GiB of 5.0 GiB"."""
+    with ProgressLine() as line:
+        yield lambda done, total: line.update(f"{step}: {in_bytes(done)} of {in_bytes(total)}", done / max(1, total))
+
+
+def with_progress(items: Iterable[Item], status: Callable[[int], tuple[str, float]]) -> Iterator[Item]:
+    """Yields the items. `status` gets the number of finished items, and returns a text and the completed fraction."""
+    with ProgressLine() as progress:
+        for count, item in enumerate(items):
+            if not count % ITEMS_PER_UPDATE:
+                progress.update(*status(count))
+            yield item
 
 
 def _start_bar() -> "Progress":

@@ -14,10 +14,9 @@ from mufakat_server.services.protocols.redis.rdb.files import Record, write_file
 from mufakat_server.services.protocols.redis.rdb.streams import has_disputed_string
 from mufakat_server.services.protocols.redis.rdb.values import Hash, Stream, without_due_fields
 from mufakat_server.services.protocols.redis.resp.values import from_json, to_json, whole_number
-from mufakat_server.services.tools.launcher.printing import echo
+from mufakat_server.services.tools.launcher.printing import echo, with_progress
 from mufakat_server.services.tools.launcher.recovery.backup_files import replacing
 
-from .progress import with_progress
 from .snapshot import Snapshot
 from .sources import CHANGED_KEYS_PROPERTY
 from .target import Target

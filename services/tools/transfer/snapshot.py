@@ -48,11 +48,9 @@ def _line_of(new: Written, outages_ms: int) -> Line:
 
 
 def _shown(chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
-    progress, done = ProgressLine(), 0
-    try:
+    done = 0
+    with ProgressLine() as progress:
         for chunk in chunks:
             done += len(chunk)
             progress.update("Reading the keys of the cluster", done / size)
             yield chunk
-    finally:
-        progress.clear()

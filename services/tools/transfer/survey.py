@@ -18,8 +18,8 @@ from mufakat_server.services.protocols.redis.rdb.payloads import encode
 from mufakat_server.services.protocols.redis.rdb.stored import largest_element, stored_bytes
 from mufakat_server.services.protocols.redis.rdb.values import type_name, without_due_fields
 from mufakat_server.services.protocols.redis.resp.expiry_options import LONGEST_MS
+from mufakat_server.services.tools.launcher.printing import with_progress
 
-from .progress import with_progress
 from .snapshot import Snapshot
 from .sources import Source
 from .wording import Place

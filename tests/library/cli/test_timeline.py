@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_cli.clock import ClockOffset
+from mufakat_cli.site import ClockOffset
 from mufakat_cli.timeline import elections_of
 from mufakat_cli.watch import _downtime
 from tests.library.election_cases import CASES, ROUND_TRIPS, TWO_KILLS, impossible_steps

@@ -1,13 +1,14 @@
 """Polls nodes until they reach a state, and raises a descriptive error if they stop making progress."""
 
 import contextlib
+import re
 import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence, Sized
 from math import inf
 from typing import TypeVar
 
-from mufakat_server.services.server.reading_progress import REPORT_SECONDS, parse_reading
+from mufakat_server.services.server.reading_progress import READING, REPORT_SECONDS, parse_reading
 
 from ..access import NO_RESPONSE
 from ..backends.backend import STOP_GRACE_SECONDS, Backend
@@ -17,7 +18,6 @@ from ..node_client import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import ProgressLine
 from ..topology import Node
 from .cluster_view import LocalNode, LocalView, cluster_view_of
-from .progress import StartupProgress
 
 Found = TypeVar("Found", bound=Sized)
 #: The reasons why a command still waits, by node id and group. The group "" stands for the whole node.
@@ -81,6 +81,38 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
         )
 
 
+class StartupProgress:
+    """Stores the best result of each node in each step of its startup.
+
+    It uses the reasons why a node is not ready, which all releases report. A changed reason alone is no progress: a
+    node may gain and lose its leader forever, or fall further and further behind.
+    """
+
+    def __init__(self) -> None:
+        self._best: dict[tuple[str, str, str], int] = {}
+
+    def advance(self, node_id: str, group: str, reason: str, snapshot_index: int = 0) -> bool:
+        """Records a reason. Returns True if the node has reached a new step, or got further in a step than before."""
+        step, result = _measure(reason, snapshot_index)
+        if result <= self._best.get((node_id, group, step), -inf):
+            return False
+        self._best[node_id, group, step] = result
+        return True
+
+
+def _measure(reason: str, snapshot_index: int) -> tuple[str, int]:
+    """Returns the name of the step, and a number that grows with its progress."""
+    if found := re.fullmatch(r"(.+): (\d+)%", reason):
+        # A node may need a second snapshot, which starts at 0% again.
+        return f"{found[1]} {snapshot_index}", int(found[2])
+    if found := re.fullmatch(r"(\d+) entries behind", reason):
+        return "behind", -int(found[1])
+    if reason.startswith(READING):
+        # Each new amount counts, because the log may still end with a higher amount from the previous process.
+        return reason, 0
+    return re.sub(r"\d+", "", reason), 0
+
+
 def _wait(
     backend: Backend,
     look: Callable[[LocalView, float], Reasons],
@@ -96,10 +128,10 @@ def _wait(
     Fails at once if it waits for a node that is frozen or partitioned.
     `count` and `goal` are for messages, as in "2 of 3 nodes ready".
     """
-    line, progress = ProgressLine(), StartupProgress()
+    progress = StartupProgress()
     began = time.monotonic()
     waited = advanced = 0.0
-    try:
+    with ProgressLine() as line:
         while True:
             # A long wait suggests a slow host. Its nodes need more time to respond, and each poll slows them down.
             probe_seconds = min(waited / 2, SLOW_PROBE_TIMEOUT_SECONDS, (timeout_seconds or inf) - waited)
@@ -122,8 +154,6 @@ def _wait(
             done = count - len(waiting)
             line.update(f"{done} of {count} nodes {goal} after {waited:.0f} s; {_summary(waiting)}", done / count)
             time.sleep(min(max(POLL_SECONDS, waited / 20), SLOW_POLL_SECONDS))
-    finally:
-        line.clear()
 
 
 def _reading(backend: Backend, node: Node) -> str:

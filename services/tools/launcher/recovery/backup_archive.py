@@ -21,7 +21,7 @@ from mufakat_server.raft.storage import CorruptSnapshot
 from mufakat_server.raft.storage.backup import Backup, verify_backup
 
 from ..errors import ClusterError, UsageError
-from .byte_progress import showing
+from ..printing import showing
 
 #: The FILE argument for standard input or output.
 STANDARD_STREAM = "-"

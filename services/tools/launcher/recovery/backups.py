@@ -29,11 +29,10 @@ from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError, UsageError, reason
 from ..inspection.waiting import find_during_election
 from ..node_client import NodeClient
-from ..printing import ProgressLine
+from ..printing import ProgressLine, showing
 from ..resolver import SURVEY_SECONDS, Reached, known_groups, reach, remote_of, survey
 from .backup_archive import write_archive
 from .backup_files import check_target, write_backup, write_verified
-from .byte_progress import showing
 from .data_folders import checked_id, group_folders, reading_under
 
 if TYPE_CHECKING:
@@ -178,12 +177,13 @@ def _download(sender: NodeClient, group: str, *, is_recorded: bool) -> Generator
 
 
 def _body(response: http.client.HTTPResponse, sender: NodeClient) -> Generator[bytes, None, None]:
-    progress, count = ProgressLine(), 0
+    count = 0
     try:
-        while piece := response.read(PIECE_BYTES):
-            count += len(piece)
-            progress.update(f"{in_bytes(count)} received")
-            yield piece
+        with ProgressLine() as progress:
+            while piece := response.read(PIECE_BYTES):
+                count += len(piece)
+                progress.update(f"{in_bytes(count)} received")
+                yield piece
     except (http.client.HTTPException, OSError) as error:
         # After the status line, a node can report an error only by closing the connection.
         what = "stopped sending" if isinstance(error, TimeoutError) else "closed the connection"
@@ -191,8 +191,6 @@ def _body(response: http.client.HTTPResponse, sender: NodeClient) -> Generator[b
             f"The download was interrupted, because {sender} {what}. Nothing was written. The node's log shows the "
             "cause, and `mufakat doctor` reports a payload that no node can read. Otherwise try again."
         ) from error
-    finally:
-        progress.clear()
 
 
 def _detail(text: bytes) -> str:

@@ -33,9 +33,8 @@ def repair_payloads(ask: Ask, node_id: str) -> int:
 
 def _wait(ask: Ask, node_id: str, check: Check) -> Check:
     """Polls until the check ends. The check has no time limit while it makes progress."""
-    line = ProgressLine()
     began = answered = advanced = time.monotonic()
-    try:
+    with ProgressLine() as line:
         while check["running"]:
             done, total = check["checked_bytes"], check["total_bytes"]
             text = f"Checking the payloads: {in_bytes(done)} of {in_bytes(total)}, {check['restored']} restored"
@@ -55,8 +54,6 @@ def _wait(ask: Ask, node_id: str, check: Check) -> Check:
                 check, advanced = latest, answered
             elif answered - advanced > COPY_STUCK_SECONDS_MAX:
                 raise ClusterError(f"The check of the payloads makes no progress. See `mufakat logs {node_id}`.")
-    finally:
-        line.clear()
     return check
 
 

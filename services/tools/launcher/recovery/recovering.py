@@ -24,8 +24,7 @@ from mufakat_server.services.tools.offline.payloads import damage_in, payloads_o
 from mufakat_server.services.tools.offline.recovery import carry_out, finish_recovery, is_alone, plan_recovery
 
 from ..errors import ClusterError, UsageError, reason
-from ..printing import echo
-from .byte_progress import showing
+from ..printing import echo, showing
 from .data_folders import checked_id, group_folders, reading_under
 
 WARNING = (

@@ -30,12 +30,11 @@ from mufakat_server.services.tools.offline.restore import (
 
 from ..errors import ClusterError, Conflict, UsageError, reason
 from ..home import Home
-from ..printing import echo
+from ..printing import echo, showing
 from ..restore_journal import Restoring, read_journal, remove_journal, remove_temporary_folders, write_journal
 from ..topology import TOPOLOGIES, Topology
 from .backup_archive import verify_all
 from .backup_files import describe_backup
-from .byte_progress import showing
 from .data_folders import reading_under
 
 

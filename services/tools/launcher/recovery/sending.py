@@ -90,8 +90,7 @@ def _wait_for_members(
     remote: Sequence[NodeClient], groups: Sequence[str], seconds_max: float
 ) -> dict[str, list[Reached]]:
     """Returns the initial members of each group. The nodes may still be starting."""
-    line = ProgressLine()
-    try:
+    with ProgressLine() as line:
         for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
             try:
                 nodes = survey(remote, reach(remote))
@@ -101,8 +100,6 @@ def _wait_for_members(
             except ClusterError as error:
                 problem = str(error)
                 line.update(f"Waiting. {problem}")
-    finally:
-        line.clear()
     raise ClusterError(f"Nothing was restored. {problem}")
 
 
@@ -128,16 +125,13 @@ def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
 
 def _send(restore: GroupRestore) -> None:
     """Sends the backup to all nodes at once, and waits until they have prepared it."""
-    group, size, line = restore.backup.head.group, len(span_of(restore.backup)), ProgressLine()
+    group, size = restore.backup.head.group, len(span_of(restore.backup))
     steps = [_steps(restore, node, size) for node in restore.nodes]
-    try:
-        with ThreadPoolExecutor(max_workers=len(steps)) as pool:
-            while received := [each for each in pool.map(lambda each: next(each, None), steps) if each is not None]:
-                done = min(received)
-                sending = f"Sending `{group}`: {in_bytes(done)} of {in_bytes(size)}"
-                line.update(sending if done < size else f"The nodes load `{group}`.", done / size)
-    finally:
-        line.clear()
+    with ProgressLine() as line, ThreadPoolExecutor(max_workers=len(steps)) as pool:
+        while received := [each for each in pool.map(lambda each: next(each, None), steps) if each is not None]:
+            done = min(received)
+            sending = f"Sending `{group}`: {in_bytes(done)} of {in_bytes(size)}"
+            line.update(sending if done < size else f"The nodes load `{group}`.", done / size)
 
 
 def _steps(restore: GroupRestore, node: Reached, size: int) -> Iterator[int]:
@@ -180,9 +174,9 @@ def _finish(restores: Sequence[GroupRestore]) -> None:
 
 
 def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
-    group, line = restore.backup.head.group, ProgressLine()
+    group = restore.backup.head.group
     clients = {each.report.id: each.client for each in restore.nodes}
-    try:
+    with ProgressLine() as line:
         for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
             problems = [
                 f"{id} {status}" if isinstance(status, str) else f"{status.id}: {status.not_ready[group]}"
@@ -195,7 +189,5 @@ def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:
         else:
             advice = _LOST_MAJORITY if restore.is_sent else "Start all nodes, and repeat the command."
             raise ClusterError(f"`{group}` is not ready: {'; '.join(problems)}. {advice}")
-    finally:
-        line.clear()
     how = "was restored from this backup earlier, and keeps its later changes" if restore.is_sent else "is restored"
     echo(f"`{group}` {how}. It runs on {', '.join(clients)}, with the group identity {restore.life}.")
