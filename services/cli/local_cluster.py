@@ -11,7 +11,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import Launcher
 from mufakat_server.services.tools.launcher.errors import NoCluster
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.node_client import fetch_statuses
-from mufakat_server.services.tools.launcher.resolver import node_addresses
+from mufakat_server.services.tools.launcher.resolver import authority_of, node_addresses, note_choice
 
 
 def find_here() -> ConnectionInfo | None:
@@ -49,10 +49,14 @@ def find_of_node(given: Sequence[str]) -> ConnectionInfo | None:
     if own and own not in listed:
         # An added node knows the present members. The initial ones may not know it.
         listed = [own]
-    hosts = (split_authority(each.rpartition("://")[2].rstrip("/"))[0] for each in given)
-    if not all(host in known or is_loopback(host) for host in hosts):
+    if not all(host in known or is_loopback(host) for host, _ in map(authority_of, given)):
         return None
     return _with_credentials(given or listed, os.environ)
+
+
+def note_remote_choice() -> None:
+    """Called by a client command that follows MUFAKAT_NODES while the local cluster is up."""
+    note_choice(Home.from_environ(os.environ), os.environ, is_local=False)
 
 
 def _with_credentials(addresses: Sequence[str], settings: Mapping[str, str]) -> ConnectionInfo:

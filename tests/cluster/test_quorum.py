@@ -93,3 +93,12 @@ def test_only_working_voters_count_for_the_majority(states, ended, is_warned):
     view = ClusterView(tuple(member(id, state) for id, state in zip("abcde", states.split(), strict=False)))
 
     assert bool(view.outages(list(ended))) == is_warned
+
+
+def test_voters_that_were_not_asked_count_for_the_majority():
+    groups = {"lock": GroupReport(ready=True, voters=tuple("abcde"), learners=("f",))}
+
+    view = ClusterView.of({id: NodeReport(id, groups=groups) for id in "abcf"})
+
+    assert (view.majority("lock"), [each.id for each in view.ready_voters("lock", without="a")]) == (3, ["b", "c"])
+    assert view.lost_to_partitions(["a", "f"]) == {"lock": ["a"]}

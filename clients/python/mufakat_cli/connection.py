@@ -10,10 +10,11 @@ import os
 import shlex
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
-from types import TracebackType
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from .advice import suggest
 from .errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
@@ -21,6 +22,7 @@ from .output import Number, note, print_json, visible
 
 if TYPE_CHECKING:
     from asyncio import Runner
+    from importlib.metadata import EntryPoint
 
     from mufakat import Client, MufakatError
 
@@ -43,33 +45,37 @@ class ConnectionInfo(NamedTuple):
     ca: str | None = None
 
 
-def has_server() -> bool:
-    """Returns True if the server package is installed, which adds commands such as `up` and `logs`."""
+def server_hook(name: str) -> "EntryPoint | None":
+    """Returns an entry point of `GROUP`, or None if the server package is not installed."""
     from importlib.metadata import entry_points
 
-    return bool(entry_points(group=GROUP, name="here"))
+    return next(iter(entry_points(group=GROUP, name=name)), None)
+
+
+def has_server() -> bool:
+    """Returns True if the server package is installed, which adds commands such as `up` and `logs`."""
+    return server_hook("here") is not None
 
 
 def find_here() -> ConnectionInfo | None:
     """Returns the cluster on this host, or None if no cluster is running or the server package is not installed."""
-    from importlib.metadata import entry_points
-
-    for each in entry_points(group=GROUP, name="here"):
-        find: Callable[[], ConnectionInfo | None] = each.load()
-        return find()
-    return None
+    return hook.load()() if (hook := server_hook("here")) else None
 
 
 def find_of_node(given: tuple[str, ...] = ()) -> ConnectionInfo | None:
     """Returns the cluster of the node whose settings are in the environment, if it has the `given` addresses."""
-    if not os.environ.get("MUFAKAT_CLUSTER", "").strip():
-        return None
-    from importlib.metadata import entry_points
+    hook = server_hook("node") if os.environ.get("MUFAKAT_CLUSTER", "").strip() else None
+    addresses = [address.strip() for text in given for address in text.split(",") if address.strip()]
+    return hook.load()(addresses) if hook else None
 
-    for each in entry_points(group=GROUP, name="node"):
-        find: Callable[[list[str]], ConnectionInfo | None] = each.load()
-        return find([address.strip() for text in given for address in text.split(",") if address.strip()])
-    return None
+
+def _note_choice() -> None:
+    """Lets the server package tell the user if MUFAKAT_NODES hides a running cluster on this host."""
+    # The server is slow to import, so first look for the file that marks its cluster as up.
+    home = os.path.expanduser(os.environ.get("MUFAKAT_HOME") or ".mufakat")
+    if os.path.exists(os.path.join(home, "up")) and (hook := server_hook("here")):
+        # The server package may be from a release without this function.
+        getattr(import_module(hook.module), "note_remote_choice", lambda: None)()
 
 
 @contextmanager
@@ -92,6 +98,8 @@ class Cluster:
         self.is_json = False
         #: True if the user gave the addresses of the cluster.
         self.has_addresses = bool(nodes)
+        #: True if these addresses come from MUFAKAT_NODES.
+        self.is_from_environment = False
         self._nodes = nodes
         self._token = token
         self._ca = ca
@@ -100,9 +108,7 @@ class Cluster:
     def __enter__(self) -> "Cluster":
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._runner is not None:
             self._runner.close()
 
@@ -132,6 +138,8 @@ class Cluster:
             token_of(self._token or None)
         with _as_bad_parameter("--ca"):
             ssl_context_for(ca)
+        if self.is_from_environment:
+            _note_choice()
         return ConnectionInfo(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property
@@ -239,6 +247,8 @@ def with_cluster(command: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(command)
     def call(*passed: Any, nodes: tuple[str, ...], password: str | None, ca: str | None, **given: Any) -> None:
         with Cluster(nodes, password, ca) as cluster:
+            source = click.get_current_context().get_parameter_source("nodes")
+            cluster.is_from_environment = source is ParameterSource.ENVIRONMENT
             command(cluster, *passed, **given)
 
     return call

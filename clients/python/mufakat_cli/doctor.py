@@ -5,7 +5,7 @@ The cluster checks are in `mufakat_cli.findings`. The data directory checks are 
 
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,7 +14,7 @@ import click
 
 from . import COMMANDS
 from .advice import advice
-from .connection import GROUP, Cluster, has_server, with_cluster_and_json
+from .connection import Cluster, has_server, server_hook, with_cluster_and_json
 from .errors import SERVER_HINT, CommandFailed
 from .output import visible
 
@@ -34,10 +34,12 @@ QUEUES_MAX = SCHEDULES_MAX = 10_000
 @with_cluster_and_json
 def command(cluster: Cluster, data_dir: Path | None) -> None:
     """Find problems in a cluster and suggest fixes. The exit code is 1 if there is a problem."""
-    if data_dir is not None:
-        found, well = _examine()(data_dir), f"Nothing is wrong with {data_dir}."
-    else:
+    if data_dir is None:
         found, well = _check_cluster(cluster)
+    elif examine := server_hook("examine"):
+        found, well = examine.load()(data_dir), f"Nothing is wrong with {data_dir}."
+    else:
+        raise CommandFailed(f"Checking a data directory requires {SERVER_HINT}")
     document = {"ok": not found, "findings": [{"what": each.what, "advice": each.advice} for each in found]}
 
     def show() -> None:
@@ -81,13 +83,3 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits, schedules)
     ready = {member.node for member in view_of(status).replicas if member.state == "running"}
     return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."
-
-
-def _examine() -> "Callable[[Path], list[Finding]]":
-    """Returns the server's function that checks a data directory. Raises `CommandFailed` if it is not installed."""
-    from importlib.metadata import entry_points
-
-    for each in entry_points(group=GROUP, name="examine"):
-        found: Callable[[Path], list[Finding]] = each.load()
-        return found
-    raise CommandFailed(f"Checking a data directory requires {SERVER_HINT}")

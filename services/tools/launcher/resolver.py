@@ -11,11 +11,14 @@ The client commands also run without the server, so `mufakat_cli.connection` rea
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+import click
+
 from mufakat_cli.reports import NodeReport
-from mufakat_server.common.hosts import is_loopback
+from mufakat_server.common.hosts import is_loopback, split_authority
 from mufakat_server.common.settings.parsers import Address, join_address, parse_cluster
 
 from .access import access_to, address_of
@@ -41,9 +44,29 @@ def remote_of(home: Home, environ: Mapping[str, str], given: str = "", *, restor
     # MUFAKAT_NODES alone does not count for a restore, because it often stays exported while a local cluster is down.
     is_local = not node_addresses(home, environ) if restores else home.record() is not None
     if is_local:
+        note_choice(home, environ, is_local=True)
         return []
     text = environ.get("MUFAKAT_NODES", "").strip() or ",".join(node_addresses(home, environ))
     return clients_at(text, environ) if text else []
+
+
+def note_choice(home: Home, environ: Mapping[str, str], *, is_local: bool) -> None:
+    """Says on standard error which cluster a command uses, if MUFAKAT_NODES names another than the local one."""
+    texts = environ.get("MUFAKAT_NODES", "").replace(",", " ").split()
+    # A local cluster that cannot be read must not stop a command for another one.
+    with suppress(ClusterError, OSError):
+        if not texts or (local := home.cluster()) is None or local.record is None:
+            return
+        ports = {node.client_port for node in local.nodes().nodes}
+        if not all(is_loopback(host) and port in ports for host, port in map(authority_of, texts)):
+            here, there = f"the local cluster in {home.root}", "the cluster of MUFAKAT_NODES"
+            used, other = (here, there) if is_local else (there, here)
+            click.echo(f"Note: this command uses {used}, not {other}.", err=True)
+
+
+def authority_of(url: str) -> Address:
+    """Returns the host and the port of an address, which may have a scheme. Accepts any text."""
+    return split_authority(url.rpartition("://")[2].rstrip("/"))
 
 
 def node_addresses(home: Home, environ: Mapping[str, str]) -> list[str]:
