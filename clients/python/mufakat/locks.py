@@ -16,7 +16,6 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
 from copy import copy
-from dataclasses import dataclass
 from functools import partial
 from math import ceil
 from types import MappingProxyType, TracebackType
@@ -25,9 +24,10 @@ from typing import Any, TypeVar
 from ._arguments import seconds, text
 from ._client_base import ClientBase, Holder
 from ._connection.calls import now_s
-from ._connection.subscription import Subscription
 from ._locking.blocks import Blocks, generator_frame
 from ._locking.waiting import wait_for_lock
+from ._locking.watching import LockHolder as LockHolder
+from ._locking.watching import watch_holders
 from ._owners import Caller
 from ._tasks import Body
 from .backoff import BETWEEN_CALLS
@@ -50,41 +50,8 @@ ASKED_AT_ONCE = 2
 RELEASE_SECONDS = 2.0
 #: Event loop iterations that a closing async generator needs to release its lock.
 TURNS_TO_CLOSE = 2
-#: Maximum number of events that a watcher buffers.
-WATCHED_MAX = 100
 
 logger: logging.Logger = logging.getLogger("mufakat")
-
-
-@dataclass(frozen=True, slots=True)
-class LockHolder:
-    """One holder of a lock, reported by `Lock.watch`.
-
-    Attributes:
-        owner: the name under which the cluster knows the holder.
-        mode: `exclusive` or `shared`.
-        token: the fencing token.
-        value: the `value` with which the lock was acquired, or "".
-    """
-
-    owner: str
-    mode: str
-    token: int
-    value: str
-
-
-async def _watch_holders(client: ClientBase, key: str) -> AsyncGenerator[list[LockHolder], None]:
-    body = {"key": key}
-    subscription = Subscription(client.calls, "lock.watch", lambda: body, lambda: WATCHED_MAX)
-    try:
-        while True:
-            event = await subscription.next()
-            subscription.allow(1)
-            body["since"] = event["position"]
-            rows = event["data"]["holders"]
-            yield [LockHolder(each["owner"], each["mode"], each["token"], each["value"]) for each in rows]
-    finally:
-        subscription.close()
 
 
 async def _for_each(keys: Iterable[str], ask: Callable[[str], Coroutine[Any, Any, Answer]]) -> list[Answer]:
@@ -362,7 +329,7 @@ class Lock:
         """
         if len(self.keys) > 1:
             raise ValueError("`watch` takes one lock; watch each key separately.")
-        return _watch_holders(self._client, self.key)
+        return watch_holders(self._client, self.key)
 
     def separate(self) -> Lock:
         """Returns a copy of this lock for one request. Its holds belong to no task or thread, so one of those can
