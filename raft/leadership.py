@@ -6,17 +6,14 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from .config import NodeConfig
 from .core.types import NO_NODE, NodeId, Role
-from .errors import OutcomeUnknown, RaftError, TransferFailed
+from .errors import OutcomeUnknown, TransferFailed
 from .hooks import LEADERLESS_SECONDS, LEADERLESS_TOPIC
 from .node_view import NodeView
 from .peer_messages import TransferReply, Transport
-from .pulse import Pulse
 
 #: Polling interval while a transfer is in progress. With an event, every role change would have to set it.
 POLL_SECONDS = 0.005
@@ -27,22 +24,7 @@ LEADERLESS_POLL_SECONDS = 0.5
 logger = get_logger("raft.leadership")
 
 
-class Transferring(NodeView, Protocol):
-    """The attributes of `RaftNode` that this module uses."""
-
-    config: NodeConfig
-    pulse: Pulse
-
-    def has_majority(self) -> bool: ...
-
-    def transfer_leadership(self, to: NodeId) -> bool: ...
-
-    def silence_ms(self, member: NodeId) -> int | None: ...
-
-    def why_no_leader(self) -> RaftError: ...
-
-
-async def hand_over(node: Transferring, within_seconds: float) -> None:
+async def hand_over(node: NodeView, within_seconds: float) -> None:
     """Tries to transfer the leadership to the connected voter with the highest match index."""
     core, give_up = node.core, asyncio.get_running_loop().time() + within_seconds
     # A requested transfer may be pending, and may fail.
@@ -52,7 +34,7 @@ async def hand_over(node: Transferring, within_seconds: float) -> None:
         await _wait_until(lambda: core.state.role is not Role.LEADER, give_up)
 
 
-async def transfer(node: Transferring, transport: Transport, to: NodeId) -> tuple[NodeId, NodeId]:
+async def transfer(node: NodeView, transport: Transport, to: NodeId) -> tuple[NodeId, NodeId]:
     """Makes `to` the leader. If `to` is `NO_NODE`, the leader chooses its successor. Returns the old and new leader.
 
     The leader accepts no writes during a transfer, so a failed transfer is not repeated.
@@ -89,7 +71,7 @@ async def transfer(node: Transferring, transport: Transport, to: NodeId) -> tupl
     return leader, elected
 
 
-def start_transfer(node: Transferring, to: NodeId) -> TransferReply:
+def start_transfer(node: NodeView, to: NodeId) -> TransferReply:
     """Starts a requested transfer if this node is the leader."""
     core = node.core
     if core.state.role is not Role.LEADER:
@@ -114,7 +96,7 @@ def start_transfer(node: Transferring, to: NodeId) -> TransferReply:
     return TransferReply(successor)
 
 
-def _successors(node: Transferring) -> list[NodeId]:
+def _successors(node: NodeView) -> list[NodeId]:
     """Returns the connected voters, by their match index and then by their last reply. The best one is first."""
     connected, progress = node.connected_peers(), node.core.progress
     voters = [peer for peer in node.core.configuration.voters if peer in connected and peer in progress]
@@ -127,7 +109,7 @@ async def _wait_until(is_done: Callable[[], bool], give_up: float) -> None:
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def watch_leaderless(node: Transferring) -> None:
+async def watch_leaderless(node: NodeView) -> None:
     """Background task that announces `LEADERLESS_TOPIC`."""
     state, without_s = node.core.state, 0.0
     while True:

@@ -21,7 +21,8 @@ from .core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
 from .core.membership import changed, with_member_details
 from .core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
 from .errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
-from .leadership import Transferring, hand_over
+from .leadership import hand_over
+from .node_view import NodeView
 from .peer_messages import ADD, BIND, REMOVE, MemberChange, MemberChangeReply, Transport
 from .versions import Versions
 
@@ -35,7 +36,7 @@ POLL_SECONDS = 0.01
 logger = get_logger("raft.membership")
 
 
-class _Node(Transferring, Protocol):
+class _Node(NodeView, Protocol):
     """The attributes of `RaftNode` that this module uses."""
 
     versions: Versions

@@ -104,7 +104,7 @@ class RaftNode(Driver[StateMachineT]):
         self._on_fatal = on_fatal
         self._timing = timing
         self._loop = asyncio.get_running_loop()
-        self.versions, self.pulse = Versions(self, machine, transport.known_by), Pulse()
+        self.versions, self.pulse = Versions(self, transport.known_by), Pulse()
         self.snapshotter = Snapshotter(self, storage, transport)
         self.maybe_take_snapshot, self.payloads = self.snapshotter.maybe_take, self.snapshotter.reader
         self.membership = Membership(self, transport)

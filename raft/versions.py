@@ -17,15 +17,15 @@ from collections.abc import Callable
 from .core.errors import ConfigurationBusy, ConfigurationRefused
 from .core.types import Index, NodeId, Role, Term
 from .node_view import NodeView
-from .state_machine import FIRST_VERSION, StateMachine
+from .state_machine import FIRST_VERSION
 
 
 class Versions:
     """Manages the log version for a `RaftNode`."""
 
-    def __init__(self, node: NodeView, machine: StateMachine, reported: Callable[[NodeId], int | None]) -> None:
+    def __init__(self, node: NodeView, reported: Callable[[NodeId], int | None]) -> None:
         self._node = node
-        self._machine = machine
+        self._machine = node.machine
         #: Returns the highest version that a member supports (`Transport.known_by`).
         self.reported = reported
         #: The term and version of this node's last proposal to raise the version.

@@ -11,11 +11,12 @@ from typing import NamedTuple
 
 from ..core.messages import InstallSnapshot
 from ..core.types import EntryKind, NodeId, SnapshotMeta, Term
+from ..node_view import NodeView
 from ..payload_refs import Listed, Manifest, Payload, bytes_of, in_groups, listed_in, listed_in_all, page_of, ref_of
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
 from ..yielding import in_slices
-from .keeper import PayloadNode, StartTask
+from .keeper import StartTask
 from .reading import PayloadReader
 
 
@@ -47,7 +48,7 @@ class PayloadCopy:
     """The missing payloads of one received snapshot."""
 
     def __init__(
-        self, node: PayloadNode, files: Payloads, reader: PayloadReader, start: StartTask, snapshot_id: str,
+        self, node: NodeView, files: Payloads, reader: PayloadReader, start: StartTask, snapshot_id: str,
         meta: SnapshotMeta, manifest: Manifest, lacking: Lacking,
     ) -> None:  # fmt: skip
         self._node = node

@@ -9,14 +9,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Protocol
 
-from ..config import NodeConfig
 from ..core.types import Index
-from ..disk import DiskQueue
 from ..node_view import NodeView
 from ..payload_refs import Manifest, Payload, in_groups
-from ..state_machine import PayloadOwner, StateMachine
+from ..state_machine import PayloadOwner
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
 from ..yielding import in_fair_slices
@@ -29,18 +26,6 @@ OUTRUN_DIVISOR = 3
 
 #: Runs a coroutine as a named task of the node.
 StartTask = Callable[[Coroutine[None, None, None], str], asyncio.Task[None]]
-
-
-class PayloadNode(NodeView, Protocol):
-    """The members of `RaftNode` that this package uses."""
-
-    config: NodeConfig
-    disk: DiskQueue
-    is_current: bool
-    is_loading: bool
-
-    @property
-    def machine(self) -> StateMachine: ...
 
 
 class StatePayloads:
@@ -77,7 +62,7 @@ class Hold:
 
 
 class PayloadKeeper:
-    def __init__(self, node: PayloadNode, files: Payloads, start: StartTask) -> None:
+    def __init__(self, node: NodeView, files: Payloads, start: StartTask) -> None:
         self._node = node
         self._files = files
         self._start = start

@@ -14,13 +14,14 @@ from mufakat_server.common.telemetry.logs import get_logger
 from ..core.types import NO_NODE, NodeId
 from ..disk import DiskClosed
 from ..errors import Overloaded, Stopping
+from ..node_view import NodeView
 from ..payload_refs import Listed, Payload, bytes_of, in_groups, listed_in_all, ref_of
 from ..peer_messages import FETCH_BYTES_MAX, Transport
 from ..storage import DiskFull, payloads
 from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
 from ..yielding import in_slices
-from .keeper import PayloadNode, StartTask
+from .keeper import StartTask
 
 #: Pause between two attempts to restore the damaged payloads.
 RESTORE_PAUSE_SECONDS = 5.0
@@ -72,7 +73,7 @@ class Sources:
 
 
 class PayloadReader:
-    def __init__(self, node: PayloadNode, files: Payloads, transport: Transport, start: StartTask) -> None:
+    def __init__(self, node: NodeView, files: Payloads, transport: Transport, start: StartTask) -> None:
         self._node = node
         self.files = files
         self._transport = transport

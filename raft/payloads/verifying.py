@@ -12,11 +12,12 @@ from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import get_logger
 
+from ..node_view import NodeView
 from ..payload_refs import Listed, bytes_of, in_groups
 from ..storage import DiskFull
 from ..storage.errors import OutOfResources
 from ..storage.payloads import Payloads
-from .keeper import PayloadKeeper, PayloadNode, StartTask
+from .keeper import PayloadKeeper, StartTask
 
 #: One step reads at most this many bytes of payloads, or one larger payload. Snapshots wait for a running step.
 STEP_BYTES_MAX = 1 << 20
@@ -58,7 +59,7 @@ def _steps(files: Payloads) -> Iterator[_Step]:
 
 
 class PayloadVerifier:
-    def __init__(self, node: PayloadNode, files: Payloads, keeper: PayloadKeeper, start: StartTask) -> None:
+    def __init__(self, node: NodeView, files: Payloads, keeper: PayloadKeeper, start: StartTask) -> None:
         self._node = node
         self._files = files
         self._keeper = keeper

@@ -6,7 +6,6 @@ again, only the latest state is logged. A message about the leader also says how
 """
 
 
-from typing import Protocol
 
 from mufakat_server.common.telemetry.logs import SPARSE_SECONDS, get_logger
 
@@ -26,17 +25,8 @@ ELECTIONS_MAX = 4
 logger = get_logger("raft.node")
 
 
-class _Node(NodeView, Protocol):
-    """The members of `RaftNode` that this module uses."""
-
-    is_disk_full: bool
-
-    @property
-    def is_member(self) -> bool: ...
-
-
 class StateLog:
-    def __init__(self, node: _Node) -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
         #: The earliest time for the next call of `observe`.
         self.due_ms = node.now_ms()

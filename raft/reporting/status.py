@@ -9,7 +9,6 @@ from msgspec.structs import asdict
 from ..core import leases
 from ..core.ready import CoreStatus
 from ..core.types import NO_NODE, Index, NodeId
-from ..disk import DiskQueue
 from ..errors import NoLeader, NoQuorum, RaftError
 from ..group_identity import is_life
 from ..node_view import NodeView
@@ -25,12 +24,10 @@ READY_LAG_MAX = 1000
 class _Node(NodeView, Protocol):
     """The members of `RaftNode` that this module uses."""
 
-    disk: DiskQueue
     loading: Loading
     snapshotter: Snapshotter
     proposals: Proposals
     reads: ReadIndexClient
-    is_current: bool
     not_ready_reason: str
     stalls: int
     started_ms: int

@@ -24,7 +24,6 @@ class _Node(NodeView, Protocol):
 
     reads: ReadIndexClient
     versions: Versions
-    is_current: bool
 
 
 class StartupRead:

@@ -19,7 +19,6 @@ from ..core.standing import Standing
 from ..core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from ..errors import StillLoading
 from ..node_view import NodeView
-from ..state_machine import StateMachine
 from ..storage import Recovered
 from .snapshotter import Snapshotter
 
@@ -31,11 +30,6 @@ class _Node(NodeView, Protocol):
     """The members of `RaftNode` that this module uses."""
 
     snapshotter: Snapshotter
-    is_loading: bool
-    is_current: bool
-
-    @property
-    def machine(self) -> StateMachine: ...
 
     def expect(self, snapshot: SnapshotMeta) -> None: ...
 

@@ -30,18 +30,18 @@ from ..core.messages import InstallSnapshot
 from ..core.types import Index, SnapshotMeta
 from ..disk import DiskClosed
 from ..hooks import DROPPED_TOPIC
+from ..node_view import NodeView
 from ..payload_refs import Manifest
 from ..payloads.keeper import PayloadKeeper, StatePayloads
 from ..payloads.reading import PayloadReader
 from ..payloads.verifying import PayloadVerifier
 from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
-from ..pulse import Pulse
 from ..requests.proposals import Proposals
 from ..storage import Storage, StorageError
 from ..yielding import PAUSE_SECONDS, in_fair_slices, in_slices
 from .freeing import OldState
 from .interval import interval_after
-from .transfer import SnapshotReceiving, SnapshotSending, TransferNode
+from .transfer import SnapshotReceiving, SnapshotSending
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 64
@@ -77,11 +77,10 @@ class SnapshotAbandoned(StorageError):
     """The snapshot in progress was aborted. The log is unchanged."""
 
 
-class _Node(TransferNode, Protocol):
+class _Node(NodeView, Protocol):
     """The members of `RaftNode` that this module uses."""
 
     proposals: Proposals
-    pulse: Pulse
 
     def on_restored(self, snapshot: SnapshotMeta) -> None: ...
 

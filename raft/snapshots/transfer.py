@@ -15,7 +15,6 @@ backoff, before it reports a failure to the core.
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Protocol
 from zlib import crc32
 
 from msgspec.structs import replace
@@ -23,13 +22,14 @@ from msgspec.structs import replace
 from mufakat_server.common.telemetry.logs import get_logger
 
 from ..core import snapshotting
-from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
+from ..core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
 from ..core.types import NodeId, SnapshotMeta
+from ..node_view import NodeView
 from ..payload_refs import Manifest
 from ..payloads.copying import Lacking, PayloadCopy, lacking_in
-from ..payloads.keeper import Hold, PayloadKeeper, PayloadNode, StartTask
+from ..payloads.keeper import Hold, PayloadKeeper, StartTask
 from ..payloads.reading import PayloadReader
-from ..peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
+from ..peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
 from ..storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
 CHUNK_BYTES = 256 << 10
@@ -44,22 +44,12 @@ POLL_SECONDS = 0.5
 logger = get_logger("raft.snapshots")
 
 
-class TransferNode(PayloadNode, Protocol):
-    """The members of `RaftNode` that this module uses."""
-
-    def receive(self, message: PeerMessage) -> None: ...
-
-    async def call(self, message: Message, timeout_s: float) -> Message | None: ...
-
-    def fail(self, error: BaseException) -> None: ...
-
-
 class TransferFailed(Exception):
     """The follower did not receive the snapshot. The message gives the reason."""
 
 
 class SnapshotSending:
-    def __init__(self, node: TransferNode, storage: Storage, transport: Transport, keeper: PayloadKeeper) -> None:
+    def __init__(self, node: NodeView, storage: Storage, transport: Transport, keeper: PayloadKeeper) -> None:
         self._node = node
         self._storage = storage
         self._keeper = keeper
@@ -160,7 +150,7 @@ class SnapshotSending:
 
 class SnapshotReceiving:
     def __init__(
-        self, node: TransferNode, storage: Storage, keeper: PayloadKeeper, reader: PayloadReader, start: StartTask
+        self, node: NodeView, storage: Storage, keeper: PayloadKeeper, reader: PayloadReader, start: StartTask
     ) -> None:
         self._node = node
         self._storage = storage
