@@ -34,12 +34,11 @@ from mufakat_server.services.queue import GROUP
 from .call import SqsCall
 from .errors import SHOWN_MAX, SqsError, as_sqs, from_api
 from .json_protocol import TARGET, JsonRequest
-from .prefix_rules import check_request
 from .query_protocol import QueryRequest
 from .sending import CONTENT_BYTES_MAX
 from .shapes import Shape
 from .signatures import Signed, signer
-from .table import OPERATIONS, Row
+from .table import OPERATIONS, Row, check_request
 
 #: The `route` label in metrics if no `X-Amz-Target` header names a known operation, as in the query protocol.
 ANY_OPERATION = "/{account}/{queue}"

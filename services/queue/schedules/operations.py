@@ -1,11 +1,11 @@
 """API operations for schedules, which enqueue a message repeatedly."""
 
-from msgspec import UNSET, Raw
+from msgspec import UNSET, Raw, Struct
 
 from mufakat_server.common.clock import Moment
 from mufakat_server.common.names import check_name
 from mufakat_server.common.settings.tokens import narrowed
-from mufakat_server.services.base.api.answers import NotKept, done_of
+from mufakat_server.services.base.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import NO_NAMES, Operations, fields, get, post
@@ -14,14 +14,62 @@ from .. import GROUP
 from ..replicated.limits import DELIVERY_BYTES_MAX
 from ..replicated.machine import QueueMachine
 from . import bodies
-from .answers import Schedule, Scheduled, Schedules, Unscheduled
-from .commands import Unschedule
+from .commands import Missed, Unschedule
 from .due_times import shown_moment
+from .state import Outcome
 from .state import Scheduled as ScheduleState
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 
 queue = Operations(GROUP)
+
+
+class Scheduled(Answer, kw_only=True):
+    """`next_due` is the time of the next message, in the time zone of the schedule."""
+
+    next_due: Moment | None
+
+
+class Unscheduled(Answer, kw_only=True):
+    """`deleted` is false if the schedule did not exist."""
+
+    deleted: bool
+
+
+class Schedule(Struct, kw_only=True):
+    """The definition and the status of a schedule."""
+
+    name: str
+    queue: str
+    payload: Raw
+    priority: int
+    delay: float
+    ttl: float | None
+    group: str | None
+    dedup_id: str | None
+    cron: str | None
+    zone: str
+    #: Interval in seconds.
+    every: float | None
+    missed: Missed
+    next_due: Moment | None
+    #: The last due time and its outcome. `refused` means that the queue is full and the leader will retry.
+    #: `skipped` means that an earlier message still reserved the `dedup_id`.
+    last_due: Moment | None
+    last_outcome: Outcome | None
+    #: Number of messages that the schedule has enqueued.
+    fired_total: int
+    #: Number of due times at which the queue was full. Retries are not counted.
+    refused_total: int
+    #: Number of due times that were skipped because of the `dedup_id`.
+    skipped_total: int
+
+
+class Schedules(Answer, kw_only=True):
+    """The schedules, sorted by name. Pass `next` as `after` to get the next page; it is null on the last page."""
+
+    schedules: list[Schedule]
+    next: str | None
 
 
 @queue.answers(

@@ -2,11 +2,12 @@
 
 import asyncio
 from itertools import islice
+from typing import Literal
 
-from msgspec import UNSET
+from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.common.telemetry.logs import get_logger
-from mufakat_server.services.base.api.answers import NotKept, done_of, to_answer
+from mufakat_server.services.base.api.answers import Answer, NotDone, NotKept, done_of, to_answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import READ, WRITE
 from mufakat_server.services.base.api.operation import Operations, fields, get, post
@@ -16,8 +17,7 @@ from ..local.consuming import store_of
 from ..operations import check_queue_name
 from ..replicated import commands
 from ..replicated.machine import QueueMachine
-from ..replicated.results import SweepResult
-from .answers import Deleted, InFlight, Moved, Purged, Sweep, SweepList
+from ..replicated.results import Limit, SweepResult
 from .runner import run_sweep
 from .state import SweepRecord
 
@@ -31,6 +31,59 @@ FULL_PAUSE_S = 0.25
 logger = get_logger("services.queue")
 
 queue = Operations(GROUP)
+
+
+class Swept(Answer, kw_only=True):
+    #: Set if the operation continues in the background. `count` is then the number of messages that it has found.
+    sweep_id: str | UnsetType = UNSET
+    count: int | UnsetType = UNSET
+
+
+class Moved(Swept, kw_only=True):
+    """`moved` is the number of dead letters that were requeued, and `dead` is the number that remain. If the
+    queue became full, `limit` names the setting that has stopped the redrive."""
+
+    moved: int
+    dead: int
+    limit: Limit | UnsetType = UNSET
+
+
+class Purged(Swept, kw_only=True):
+    """`purged` is the number of removed messages."""
+
+    purged: int
+
+
+class Deleted(Swept, kw_only=True):
+    """`deleted` is false if the queue did not exist. `schedules` names up to 100 schedules that will recreate it."""
+
+    deleted: bool
+    purged: int
+    schedules: list[str] | UnsetType = UNSET
+
+
+class InFlight(NotDone, kw_only=True):
+    """The queue has messages in flight, and `force` was not set."""
+
+    reason: Literal["in_flight"]
+    in_flight: int
+
+
+class Sweep(Struct, kw_only=True):
+    """The progress of a sweep. `count` is the number of messages at its start, and `done` the number processed."""
+
+    sweep_id: str
+    operation: str
+    state: Literal["running", "completed"]
+    count: int
+    done: int
+    limit: Limit | UnsetType = UNSET
+
+
+class SweepList(Answer, kw_only=True):
+    """Up to 100 sweeps: first the running ones, then those that have ended most recently."""
+
+    sweeps: list[Sweep]
 
 
 class RedriveResult(SweepResult):
