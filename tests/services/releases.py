@@ -2,9 +2,8 @@
 
 from typing import Any, ClassVar
 
-from msgspec import Struct
-
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import Command
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.lock.replicated.commands import Acquire
@@ -13,7 +12,7 @@ from mufakat_server.services.lock.replicated.machine import LockMachine
 NEXT = KNOWN + 1
 
 
-class Take(Struct, frozen=True):
+class Take(Command, frozen=True):
     """Acquires a lock without expiry. Only the next release supports this command."""
 
     OP: ClassVar[str] = "take"
@@ -23,11 +22,10 @@ class Take(Struct, frozen=True):
     owner: str = "taker"
 
 
-class Note(Struct, frozen=True):
+class Note(Command, frozen=True):
     """An existing command to which later releases add fields."""
 
     OP: ClassVar[str] = "note"
-    ADDED: ClassVar[dict[str, Any]] = {"more": 0, "most": None}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"more": NEXT, "most": NEXT + 1}
 
     text: str
@@ -35,7 +33,7 @@ class Note(Struct, frozen=True):
     most: str | None = None
 
 
-class EarlierNote(Struct, frozen=True):
+class EarlierNote(Command, frozen=True):
     """`Note` as the current release defines it."""
 
     OP: ClassVar[str] = "note"

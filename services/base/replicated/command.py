@@ -18,7 +18,7 @@ from msgspec import Struct
 from typing_extensions import TypeVar
 
 from mufakat_server.common.wire import Packed
-from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.raft.state_machine import VERSION_0, ApplyContext
 
 from .subjects import Subject, name
 
@@ -60,13 +60,15 @@ class Command(Struct, Generic[ResultT], frozen=True):
     """A command whose result has the type `ResultT`. msgpack must be able to encode its fields.
 
     The log stores `OP` and the fields in order, so neither may change, and a tuple arrives as a list. A new field
-    comes last. List its log version in `FIELDS_SINCE`, and its default in `ADDED`. The default is then not encoded,
-    so older nodes can still read the command, and a retry after an upgrade counts as the same request.
+    comes last. It needs a default, which never changes, and its log version in `FIELDS_SINCE`. The default is not
+    encoded, so older nodes can still read the command, and a retry after an upgrade counts as the same request.
     """
 
     OP: ClassVar[str]
     #: The log version that introduced the command (`services.base.replicated.versions`).
-    SINCE: ClassVar[int]
+    SINCE: ClassVar[int] = VERSION_0
+    #: The log versions of the later fields. Those of version 0 are always encoded.
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {}
     DESCRIPTION: ClassVar[Description]
 
     @classmethod

@@ -21,7 +21,7 @@ from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
 from mufakat_server.raft.errors import NotKnownToAll
 
 from .command import Command, ResultT
-from .versions import BATCH_SINCE, newest, since
+from .versions import BATCH_SINCE, later_defaults, newest, since
 
 if TYPE_CHECKING:
     from mufakat_server.raft.replica import RaftReplica
@@ -52,7 +52,7 @@ def propose(
         RaftError: see `RaftReplica.propose`.
     """
     version = node.machine.version
-    if newest[type(command)] > version and since(command) > version:
+    if newest(type(command)) > version and since(command) > version:
         raise NotKnownToAll()
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
     shares = version >= BATCH_SINCE and node.machine.inner.can_batch(command)
@@ -78,15 +78,12 @@ def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
     """Encodes a log entry. Omits newer trailing fields if they equal their default, so old nodes can decode it."""
-    struct: Any = command
-    values = astuple(struct)
-    later_fields = getattr(struct, "FIELDS_SINCE", None)
-    if later_fields is not None:
-        for name in reversed(struct.__struct_fields__):
-            if name not in later_fields or values[-1] != struct.ADDED[name]:
-                break
-            values = values[:-1]
-    return pack_known((command.OP, values, idempotency_key, fingerprint))
+    values, omitted = astuple(command), 0
+    for name, default in later_defaults(type(command)).items():
+        if values[-1 - omitted] != default or not command.FIELDS_SINCE[name]:
+            break
+        omitted += 1
+    return pack_known((command.OP, values[: len(values) - omitted], idempotency_key, fingerprint))
 
 
 def join_commands(commands: Sequence[bytes]) -> bytes:
@@ -111,13 +108,13 @@ def byte_strings_in(command: bytes) -> Iterator[bytes]:
             values += value
 
 
-def fingerprint(command: Any) -> bytes:
+def fingerprint(command: Command) -> bytes:
     """Returns a 16-byte hash that detects the reuse of an idempotency key for a different request.
 
-    The hash omits fields that differ between retries. It also omits fields that a later release added (`ADDED`), if
-    they have their default value. So a request has the same hash before and after an upgrade.
+    The hash omits fields that differ between retries. It also omits fields that a later release added, if they
+    have their default value. So a request has the same hash before and after an upgrade.
     """
-    added: dict[str, Any] = getattr(command, "ADDED", {})
+    added = later_defaults(type(command))
     asked = {
         name: value
         for name, value in asdict(command).items()

@@ -158,7 +158,7 @@ class ReplicatedMachine(Generic[MachineT]):
         commands: tuple[type[Command], ...] = (*self.inner.command_types(), *COMMON_COMMANDS)
         self._commands = {cls.OP: cls for cls in commands}
         assert len(self._commands) == len(commands), "two commands share an OP"
-        assert known >= max(newest[each] for each in commands), "a command is newer than the supported version"
+        assert known >= max(newest(each) for each in commands), "a command is newer than the supported version"
 
     @property
     def limits(self) -> Limits:

@@ -11,11 +11,11 @@ feature is used only after all members of the group support it. The rules are:
 """
 
 from collections.abc import Iterable, Iterator
+from functools import cache
 from typing import Any
 
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.types import Entry, EntryKind
-from mufakat_server.raft.state_machine import VERSION_0
 
 from .command import Command, CommandResult, Description
 from .subjects import public
@@ -162,24 +162,23 @@ class RaiseVersion(Command[RaiseVersionResult], frozen=True):
 _RAISING = pack([RaiseVersion.OP, (), None, None])[: 1 + len(pack(RaiseVersion.OP))]
 
 
-class _Newest(dict[type[Any], int]):
-    def __missing__(self, cls: type[Any]) -> int:
-        fields: dict[str, int] = getattr(cls, "FIELDS_SINCE", {})
-        version = self[cls] = max(getattr(cls, "SINCE", VERSION_0), *fields.values(), VERSION_0)
-        return version
+@cache
+def newest(kind: type[Command]) -> int:
+    """Returns the log version that introduced the command or its newest field."""
+    return max([kind.SINCE, *kind.FIELDS_SINCE.values()])
 
 
-#: Maps a command class to the log version that introduced the class or its newest field.
-newest = _Newest()
+@cache
+def later_defaults(kind: type[Command]) -> dict[str, Any]:
+    """Returns the defaults of the fields in `FIELDS_SINCE`, the last field first."""
+    defaults = zip(reversed(kind.__struct_fields__), reversed(kind.__struct_defaults__), strict=False)
+    return {name: default for name, default in defaults if name in kind.FIELDS_SINCE}
 
 
-def since(command: Any) -> int:
+def since(command: Command) -> int:
     """Returns the lowest log version that supports this command with its current field values."""
-    version: int = getattr(command, "SINCE", VERSION_0)
-    for name, added in getattr(command, "FIELDS_SINCE", {}).items():
-        if getattr(command, name) != command.ADDED[name]:
-            version = max(version, added)
-    return version
+    used = [name for name, default in later_defaults(type(command)).items() if getattr(command, name) != default]
+    return max([command.SINCE, *map(command.FIELDS_SINCE.__getitem__, used)])
 
 
 def check_entries(entries: Iterable[Entry], known: int) -> None:

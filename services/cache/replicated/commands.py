@@ -4,7 +4,7 @@ Values are raw JSON bytes, exactly as the client sent them. A line is a key with
 node that serves the client. That node becomes a holder of the line, which means that it may cache the line.
 """
 
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
 from mufakat_server.common.wire import Packed
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
@@ -101,8 +101,7 @@ class Put(Command[WriteResult], frozen=True):
 
     OP = "put"
     DESCRIPTION = Description("cache.put", "key", _key)
-    ADDED: ClassVar[dict[str, Any]] = {"tags": (), "lease": None, "keep_copy": True}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_copy": 13}
+    FIELDS_SINCE: ClassVar = {"tags": 0, "lease": 0, "keep_copy": 13}
     key: str
     value: bytes
     node: str
@@ -147,13 +146,10 @@ class ConditionalWrite(Command[ConditionalWriteResult], frozen=True):
     OP = "commit"
     DESCRIPTION = Description("cache.commit", "changes", _key)
     SINCE = 6
-    ADDED: ClassVar[dict[str, Any]] = {
-        "sender": "", "number": 0, "scripts": (), "absent_since": 0, "edits": (), "messages": (),
-        "subscriptions": None, "uses_reserve": False, "claims": (), "missing": (), "wall_ms": 0,
-        "copied_expiries": (), "replies": b"", "seen_index": 0, "purpose": STORING, "claimed": (),
-    }  # fmt: skip
-    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 8) | {
-        "missing": 9, "wall_ms": 9, "copied_expiries": 9, "replies": 9, "seen_index": 9, "purpose": 9, "claimed": 9,
+    FIELDS_SINCE: ClassVar = {
+        "sender": 8, "number": 8, "scripts": 8, "absent_since": 8, "edits": 8, "messages": 8, "subscriptions": 8,
+        "uses_reserve": 8, "claims": 8, "missing": 9, "wall_ms": 9, "copied_expiries": 9, "replies": 9,
+        "seen_index": 9, "purpose": 9, "claimed": 9,
     }  # fmt: skip
     versions: tuple[tuple[str, int], ...]
     changes: tuple[Change, ...]
@@ -283,8 +279,7 @@ class Fill(Command[FillResult], frozen=True):
 
     OP = "fill"
     DESCRIPTION = Description("cache.get", "key", _key)
-    ADDED: ClassVar[dict[str, Any]] = {"lease_ms": 0, "asker": "", "claim": None, "beside": False}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"claim": 1, "beside": 2}
+    FIELDS_SINCE: ClassVar = {"lease_ms": 0, "asker": 0, "claim": 1, "beside": 2}
     key: str
     node: str
     lease_ms: int = 0
@@ -308,7 +303,7 @@ class Delete(Command[DeleteResult], frozen=True):
 
     OP = "delete"
     DESCRIPTION = Description("cache.delete", "key", _key)
-    ADDED: ClassVar[dict[str, Any]] = {"lease": None}
+    FIELDS_SINCE: ClassVar = {"lease": 0}
     key: str
     if_version: int | None = None
     lease: int | None = None
@@ -343,8 +338,7 @@ class Incr(Command[IncrResult], frozen=True):
 
     OP = "incr"
     DESCRIPTION = Description("cache.incr", "key", _key)
-    ADDED: ClassVar[dict[str, Any]] = {"initial_ttl_ms": None}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"initial_ttl_ms": 12}
+    FIELDS_SINCE: ClassVar = {"initial_ttl_ms": 12}
     key: str
     by: int
     node: str
@@ -357,8 +351,7 @@ class Invalidate(Command[InvalidateResult], frozen=True):
 
     OP = "invalidate"
     DESCRIPTION = Description("cache.invalidate", "tag")
-    ADDED: ClassVar[dict[str, Any]] = {"exact": False}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"exact": 4}
+    FIELDS_SINCE: ClassVar = {"exact": 4}
     tag: str
     exact: bool = False
 

@@ -4,7 +4,7 @@ A hold is one grant of a key to an owner. Durations are in milliseconds of the R
 validated all names.
 """
 
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 from mufakat_server.services.base.replicated.subjects import public
@@ -24,8 +24,7 @@ class Acquire(Command[AcquireResult], frozen=True):
 
     OP = "acquire"
     DESCRIPTION = Description("lock.acquire", "key")
-    ADDED: ClassVar[dict[str, Any]] = {"period": "", "slots": 0, "take": 1, "value": ""}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"period": 7, "slots": 7, "take": 7, "value": 12}
+    FIELDS_SINCE: ClassVar = {"period": 7, "slots": 7, "take": 7, "value": 12}
 
     key: str
     owner: str
@@ -92,8 +91,7 @@ class Release(Command[CommandResult], frozen=True):
 
     OP = "release"
     DESCRIPTION = Description("lock.release", "key")
-    ADDED: ClassVar[dict[str, Any]] = {"token": None, "done": False}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"token": 1, "done": 7}
+    FIELDS_SINCE: ClassVar = {"token": 1, "done": 7}
 
     key: str
     owner: str
@@ -106,8 +104,7 @@ class Renew(Command[RenewResult], frozen=True):
 
     OP = "renew"
     DESCRIPTION = Description("lock.renew", "key")
-    ADDED: ClassVar[dict[str, Any]] = {"token": None}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"token": 1}
+    FIELDS_SINCE: ClassVar = {"token": 1}
 
     key: str
     owner: str
@@ -147,8 +144,7 @@ class CancelWaits(Command[CancelWaitsResult], frozen=True):
     OP = "cancel_waits"
     DESCRIPTION = Description("lock.cancel_wait", "waits")
     SINCE = 1
-    ADDED: ClassVar[dict[str, Any]] = {"keep_ms": 0}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_ms": 12}
+    FIELDS_SINCE: ClassVar = {"keep_ms": 12}
 
     waits: tuple[tuple[str, str, str], ...]
     keep_ms: int = 0
@@ -160,8 +156,7 @@ class DropWaiters(Command[DropWaitersResult], frozen=True):
 
     OP = "drop_waiters"
     DESCRIPTION = Description("lock.drop_waiters", "node", public)
-    ADDED: ClassVar[dict[str, Any]] = {"keep_ms": 0}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"keep_ms": 12}
+    FIELDS_SINCE: ClassVar = {"keep_ms": 12}
 
     node: str
     #: The requests of this boot id stay. "" drops all requests of the node.

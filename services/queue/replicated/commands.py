@@ -7,7 +7,7 @@ never parsed. A receipt identifies one delivery of a message; None means the cur
 from collections.abc import Sequence
 from itertools import starmap
 from operator import attrgetter
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from mufakat_server.common.wire import Packed
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
@@ -37,8 +37,7 @@ class Enqueue(Command[EnqueueResult], frozen=True):
 
     OP = "enq"
     DESCRIPTION = Description("queue.enq", "queue")
-    ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": "", "until_done": False, "headers": b"", "date_ms": 0}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 7) | {"date_ms": 8}
+    FIELDS_SINCE: ClassVar = {"group": 7, "dedup_id": 7, "until_done": 7, "headers": 7, "date_ms": 8}
     queue: str
     payload: bytes
     #: 0 to 9, higher first.
@@ -61,8 +60,7 @@ class EnqueueBatch(Command[EnqueueBatchResult], frozen=True):
 
     OP = "enq_batch"
     DESCRIPTION = Description("queue.enq_batch", "messages")
-    ADDED: ClassVar[dict[str, Any]] = {"more": (), "begins": True, "dates_ms": ()}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"more": 7, "begins": 7, "dates_ms": 8}
+    FIELDS_SINCE: ClassVar = {"more": 7, "begins": 7, "dates_ms": 8}
     messages: tuple[NewFields, ...]
     #: The optional fields of each message. Empty if no message has any.
     more: tuple[More, ...] = ()
@@ -101,8 +99,7 @@ class Dequeue(Command[DequeueResult], frozen=True):
 
     OP = "deq"
     DESCRIPTION = Description("queue.deq", "queue")
-    ADDED: ClassVar[dict[str, Any]] = {"consumer": "", "node": "", "several": False, "wall_ms": 0}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"consumer": 3, "node": 3, "several": 7, "wall_ms": 7}
+    FIELDS_SINCE: ClassVar = {"consumer": 3, "node": 3, "several": 7, "wall_ms": 7}
     queue: str
     max: int = 1
     #: 0 means the visibility timeout of the queue.
@@ -160,8 +157,7 @@ class AckThen(Command[EnqueueBatchResult], frozen=True):
     OP = "ack_then"
     DESCRIPTION = Description("queue.ack", "msg_id", numbered("message"))
     SINCE = 7
-    ADDED: ClassVar[dict[str, Any]] = {"dates_ms": ()}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"dates_ms": 8}
+    FIELDS_SINCE: ClassVar = {"dates_ms": 8}
     msg_id: int
     receipt: str | None
     #: See `EnqueueBatch`.
@@ -195,8 +191,7 @@ class Nack(Command[NackResult], frozen=True):
 
     OP = "nack"
     DESCRIPTION = Description("queue.nack", "msg_id", numbered("message"))
-    ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"reason": 7}
+    FIELDS_SINCE: ClassVar = {"reason": 7}
     msg_id: int
     receipt: str | None = None
     delay_ms: int = 0
@@ -212,8 +207,7 @@ class GiveBack(Command[CommandResult], frozen=True):
     OP = "give_back"
     DESCRIPTION = Description("queue.give_back", "deliveries", numbered("message"))
     SINCE = 1
-    ADDED: ClassVar[dict[str, Any]] = {"seen": False, "due_ms": ()}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"seen": 2, "due_ms": 4}
+    FIELDS_SINCE: ClassVar = {"seen": 2, "due_ms": 4}
     #: Pairs of `(msg_id, receipt)`.
     deliveries: tuple[tuple[int, str], ...]
     seen: bool = False
@@ -227,8 +221,7 @@ class Extend(Command[ExtendResult], frozen=True):
 
     OP = "extend"
     DESCRIPTION = Description("queue.extend", "msg_id", numbered("message"))
-    ADDED: ClassVar[dict[str, Any]] = {"last_attempt": None}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"last_attempt": 9}
+    FIELDS_SINCE: ClassVar = {"last_attempt": 9}
     msg_id: int
     receipt: str | None = None
     visibility_ms: int = 0
@@ -241,8 +234,7 @@ class Reject(Command[CommandResult], frozen=True):
 
     OP = "reject"
     DESCRIPTION = Description("queue.reject", "msg_id", numbered("message"))
-    ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"reason": 7}
+    FIELDS_SINCE: ClassVar = {"reason": 7}
     msg_id: int
     receipt: str | None = None
     reason: str = ""
@@ -262,12 +254,10 @@ class Configure(Command[CommandResult], frozen=True):
 
     OP = "config"
     DESCRIPTION = Description("queue.config", "queue")
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {
-        "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1,
-        "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7, "dedup_window_ms": 7,
-        "dead_letter_queue": 7, "labels": 7, "begins": 7,
+    FIELDS_SINCE: ClassVar = {
+        "max_dead": 1, "max_dead_bytes": 1, "dead_ttl_ms": 1, "retry_ms": 7, "retry_factor": 7, "retry_ms_max": 7,
+        "dedup_window_ms": 7, "dead_letter_queue": 7, "labels": 7, "begins": 7,
     }  # fmt: skip
-    ADDED: ClassVar[dict[str, Any]] = dict.fromkeys(FIELDS_SINCE)
     queue: str
     visibility_ms: int | None = None
     max_deliveries: int | None = None
@@ -312,8 +302,7 @@ class Redrive(Command[SweepResult], frozen=True):
 
     OP = "redrive"
     DESCRIPTION = Description("queue.redrive", "queue")
-    ADDED: ClassVar[dict[str, Any]] = {"ids": (), "after_id": 0}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"ids": 3, "after_id": 9}
+    FIELDS_SINCE: ClassVar = {"ids": 3, "after_id": 9}
     queue: str
     #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0

@@ -4,7 +4,7 @@ The state machine has no wall clock and does not evaluate time zones or cron exp
 computes all due times, as Unix time in milliseconds. The rules of `Command` apply here.
 """
 
-from typing import Any, ClassVar, Literal, NamedTuple
+from typing import ClassVar, Literal, NamedTuple
 
 from mufakat_server.services.base.replicated.command import Command, CommandResult, Description
 
@@ -28,8 +28,7 @@ class Schedule(Command[ScheduleResult], frozen=True):
     OP = "schedule"
     DESCRIPTION = Description("queue.schedule", "name")
     SINCE = 7
-    ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": ""}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 9)
+    FIELDS_SINCE: ClassVar = {"group": 9, "dedup_id": 9}
     name: str
     #: The fields of the message; see `Enqueue`.
     queue: str
@@ -81,8 +80,7 @@ class Fire(Command[CommandResult], frozen=True):
     OP = "fire"
     DESCRIPTION = Description("queue.run_schedule", "firings")
     SINCE = 7
-    ADDED: ClassVar[dict[str, Any]] = {"headers": ()}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"headers": 11}
+    FIELDS_SINCE: ClassVar = {"headers": 11}
     #: After decoding, each item is a plain sequence with the fields of a `Firing`.
     firings: tuple[Firing, ...]
     #: The time of the retry if a queue is full.

@@ -257,24 +257,24 @@ def test_newer_commands_and_fields_declare_their_version(group, version):
     """Otherwise an older node could receive a command that makes it stop."""
 
     def fields(command: Any) -> str:
-        later = getattr(command, "FIELDS_SINCE", {})
+        later = command.FIELDS_SINCE
         return " ".join(name for name in signature(command).parameters if later.get(name, 0) <= version)
 
     commands = (*SERVICES[group].machine().command_types(), SetLimits, RaiseVersion)
-    found = {command.OP: fields(command) for command in commands if getattr(command, "SINCE", 0) <= version}
+    found = {command.OP: fields(command) for command in commands if command.SINCE <= version}
 
     assert found == known_to(version, group)
 
 
 @pytest.mark.parametrize("group", SERVICES)
-def test_newer_fields_are_last_and_have_the_declared_defaults(group):
+def test_newer_fields_are_last_and_have_defaults(group):
     for command in SERVICES[group].machine().command_types():
-        later = getattr(command, "FIELDS_SINCE", {})
+        later = command.FIELDS_SINCE
         fields = signature(command).parameters
         names = list(fields)
 
         assert set(names[len(names) - len(later) :]) == set(later), command.OP
-        assert {name: fields[name].default for name in later} == {name: command.ADDED[name] for name in later}
+        assert {name: fields[name].default for name in later} == versions.later_defaults(command)
 
 
 def test_table_of_versions_lists_each_command_and_rule_under_its_version():
@@ -285,5 +285,5 @@ def test_table_of_versions_lists_each_command_and_rule_under_its_version():
     for version, text in table.items():
         assert {*re.findall(r"^\w+_SINCE = (.*)", text, re.MULTILINE)} <= {str(version)}
     for command in (each for service in SERVICES.values() for each in service.machine().command_types()):
-        for version in {getattr(command, "SINCE", 0), *vars(command).get("FIELDS_SINCE", {}).values()}:
+        for version in {command.SINCE, *vars(command).get("FIELDS_SINCE", {}).values()}:
             assert version <= FIRST_VERSION or re.search(rf"`{command.__name__}\b", table[version]), command

@@ -93,7 +93,7 @@ class RedisCall(Call["CacheMachine"]):
 
     async def replicate(self, command: Command[ResultT], *, step: int = 0) -> ResultT:
         version = self.node().machine.version
-        if newest[type(command)] > version and since(command) > version:
+        if newest(type(command)) > version and since(command) > version:
             await self.wait_for_version(since(command))
         return await self._once_admitted(partial(super().replicate, command, step=step))
 

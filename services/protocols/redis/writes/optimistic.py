@@ -15,7 +15,7 @@ from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.base.api.answers import error_of
 from mufakat_server.services.base.node.context import NodeContext
-from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
+from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE, later_defaults
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import DRAINING, ConditionalWrite, SetSubscriptions
 from mufakat_server.services.cache.replicated.conditional_writes import FAILED_TOPIC, FailedEvent
@@ -160,7 +160,7 @@ class OptimisticWriter:
                 self._views.scripts.load(text)
             return await write(self._call, ConditionalWrite(command.versions, command.changes, command.node))
         self._number += 1
-        defaults, fields_since = ConditionalWrite.ADDED, ConditionalWrite.FIELDS_SINCE
+        defaults, fields_since = later_defaults(ConditionalWrite), ConditionalWrite.FIELDS_SINCE
         newer = {name: defaults[name] for name, since in fields_since.items() if since >= ONE_WRITER_SINCE}
         uses_reserve = command.purpose == DRAINING
         command = replace(command, sender=self._sender, number=self._number, uses_reserve=uses_reserve, **newer)
