@@ -70,9 +70,9 @@ class Backup:
     head: BackupHead
     meta: SnapshotMeta
     end: SnapshotEnd
-    manifest: Manifest = field(default=(), repr=False)
-    #: The position of the backup in an archive. None if the whole file is the backup.
-    span: range | None = None
+    manifest: Manifest = field(repr=False)
+    #: The position of the backup in the file, which may be an archive.
+    span: range
 
     @property
     def size(self) -> int:
@@ -108,6 +108,7 @@ def verify_backup(path: Path, progress: Progress = no_progress, span: range | No
         UnknownFormat: a newer version wrote the file.
     """
     with closing(REAL_FILES.open_readonly(path)) as file:
+        span = range(file.size()) if span is None else span
         head, view = _read_head(file, path, span)
         start = view.start
         meta = end = None

@@ -96,12 +96,6 @@ def expiry_elements(field: bytes, deadline_ms: int) -> dict[bytes, bytes]:
     return {BY_DEADLINE + deadline + field: b"", BY_FIELD + field: deadline}
 
 
-def deadline_ms_of(value: Collection, field: bytes) -> int | None:
-    """Returns the deadline of a field of any kind of hash, or None if it has no expiry."""
-    deadline = value.find(BY_FIELD + field)[1] if value.kind == TIMED_HASH else None
-    return None if deadline is None else int.from_bytes(deadline)
-
-
 def first_deadline_ms(value: Collection) -> int | None:
     """Returns the earliest deadline of a timed hash, or None if no field has an expiry."""
     start = value.find(FIELDS_END)[0]

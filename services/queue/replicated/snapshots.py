@@ -59,8 +59,6 @@ KEPT_ROW_BYTES_MAX = 200
 #: Maximum number of ids in an `order`, `dedup` or `running` record.
 IDS_PER_RECORD = 1024
 
-#: Number of message fields that are always written, not counting the id.
-FIELDS = Message.__struct_fields__.index("consumer")
 #: Number of settings that are always written.
 SETTINGS = QueueSettings.__struct_fields__.index("retry_ms")
 _PLAIN = msgspec.structs.astuple(QueueSettings())

@@ -34,7 +34,6 @@ def test_a_timed_hash_has_these_bytes():
 def test_a_timed_hash_gives_its_deadlines_and_is_shown_as_a_hash():
     value = timed_hash({b"a": 900, b"b": 70, b"c": None})
 
-    assert [layouts.deadline_ms_of(value, field) for field in (b"a", b"b", b"c", b"d")] == [900, 70, None, None]
     assert layouts.first_deadline_ms(value) == 70
     assert layouts.first_deadline_ms(timed_hash({LAST_FIELD: None})) is None
     assert layouts.span_of(value) == (0, 3)

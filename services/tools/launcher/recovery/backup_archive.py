@@ -66,14 +66,10 @@ def verify_all(file: Path) -> list[Backup]:
 
 def read_part(backup: Backup, offset: int, size: int) -> bytes:
     """Returns up to `size` bytes of one group's backup."""
-    span = span_of(backup)[offset : offset + size]
+    span = backup.span[offset : offset + size]
     with open(backup.path, "rb") as file:
         file.seek(span.start)
         return file.read(len(span))
-
-
-def span_of(backup: Backup) -> range:
-    return range(backup.path.stat().st_size) if backup.span is None else backup.span
 
 
 def _spans(path: Path) -> dict[str, range]:

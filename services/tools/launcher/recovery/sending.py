@@ -23,7 +23,7 @@ from ..inspection.waiting import SLOW_POLL_SECONDS, poll
 from ..node_client import NodeClient, fetch_statuses
 from ..printing import ProgressLine, echo
 from ..resolver import Reached, known_groups, reach, survey
-from .backup_archive import read_part, span_of
+from .backup_archive import read_part
 from .backup_files import describe_backup
 
 #: Default time that the nodes get to respond before the restore, and to become ready after it.
@@ -125,7 +125,7 @@ def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
 
 def _send(restore: GroupRestore) -> None:
     """Sends the backup to all nodes at once, and waits until they have prepared it."""
-    group, size = restore.backup.head.group, len(span_of(restore.backup))
+    group, size = restore.backup.head.group, len(restore.backup.span)
     steps = [_steps(restore, node, size) for node in restore.nodes]
     with ProgressLine() as line, ThreadPoolExecutor(max_workers=len(steps)) as pool:
         while received := [each for each in pool.map(lambda each: next(each, None), steps) if each is not None]:
