@@ -78,12 +78,12 @@ def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
     """Encodes a log entry. Omits newer trailing fields if they equal their default, so old nodes can decode it."""
-    values, omitted = astuple(command), 0
+    values = astuple(command)
     for name, default in later_defaults(type(command)).items():
-        if values[-1 - omitted] != default or not command.FIELDS_SINCE[name]:
+        if values[-1] != default or not command.FIELDS_SINCE[name]:
             break
-        omitted += 1
-    return pack_known((command.OP, values[: len(values) - omitted], idempotency_key, fingerprint))
+        values = values[:-1]
+    return pack_known((command.OP, values, idempotency_key, fingerprint))
 
 
 def join_commands(commands: Sequence[bytes]) -> bytes:
