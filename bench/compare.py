@@ -8,6 +8,9 @@ Both three-node clusters run on this host and receive the same load alternately.
 Each ratio is this checkout divided by the other commit. Processor time is the total of all three nodes per
 operation, and is less noisy than throughput. A ratio is marked with `*` if a sign test finds it significant. With
 unchanged code, about 1 ratio in 25 is marked.
+
+Each load gets new clusters, because the snapshots of an earlier backlog would disturb it. The first user connects to
+the leader in both clusters. A fixed port would compare a leader with a follower, which has to forward each write.
 """
 
 import argparse
@@ -15,6 +18,7 @@ import statistics
 from collections.abc import Sequence
 from itertools import product
 from math import comb
+from pathlib import Path
 
 from bench.checkout import temporary_worktree
 from bench.formats import spread
@@ -22,7 +26,6 @@ from bench.measure import alternate
 from bench.program import run_program
 from bench.scenarios import PEER_USERS, WANTED, Case
 from bench.systems.mufakat import GROUPS, Mufakat
-from bench.users import Address
 from mufakat_server.common.system.runtime import run
 
 #: Relative differences below this value are not reported as regressions.
@@ -47,22 +50,23 @@ def is_worse(costs: Sequence[float]) -> bool:
     return is_beyond_noise(costs) and statistics.median(costs) > 1 + SMALL
 
 
-async def compare(
-    ours: Sequence[Address], others: Sequence[Address], cases: Sequence[Case], rounds: int, seconds: float
-) -> int:
+def compare(base: Path, cases: Sequence[Case], rounds: int, seconds: float) -> int:
     """Prints the comparison. Returns the exit status, which is 1 if there is a regression."""
-    is_any_worse = False
+    is_any_worse, medians = False, []
     print(f"{'':14} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
     for case in cases:
-        pairs = await alternate((Mufakat(), ours), (Mufakat(), others), case, rounds, seconds)
+        with Mufakat(base).running(3) as others, Mufakat().running(3) as ours:
+            pairs = run(alternate((Mufakat(), ours), (Mufakat(), others), case, rounds, seconds))
         rate = statistics.median(our.per_second for our, _ in pairs)
         rates = [our.per_second / other.per_second for our, other in pairs]
         times = [our.p50 / other.p50 for our, other in pairs]
         costs = [our.processor_us / other.processor_us for our, other in pairs]
         is_any_worse |= is_worse(costs) or is_worse([1 / each for each in rates])
+        medians.append(statistics.median(rates))
         load = f"{case.work:14} {case.users:5}"
         print(f"{load} {rate:10,.0f}   {shown(rates):22} {shown(times):22} {shown(costs)}", flush=True)
     print("* statistically significant")
+    print(f"The mean of the rates is {statistics.mean(medians):.2f}, and the lowest is {min(medians):.2f}.")
     return int(is_any_worse)
 
 
@@ -79,12 +83,8 @@ def main() -> int:
     cases = [case for case in (WANTED if options.stream else by_http) if options.only in (None, case.work)]
     if not cases:
         parser.error(f"{options.only} is measured only {'without' if options.stream else 'with'} --stream")
-    with (
-        temporary_worktree(options.commit, options.python) as base,
-        Mufakat(base).running(3) as others,
-        Mufakat().running(3) as ours,
-    ):
-        return run(compare(ours, others, cases, options.rounds, options.seconds))
+    with temporary_worktree(options.commit, options.python) as base:
+        return compare(base, cases, options.rounds, options.seconds)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,8 @@ WRITE = "write"
 READ = "read"
 #: Acquire a lock and keep it.
 LOCK_ACQUIRE = "lock acquire"
+#: Acquire one of `KEYS` locks that its owner already holds.
+LOCK_AGAIN = "lock again"
 #: Acquire and release a lock that no other user wants.
 LOCK_CYCLE = "lock cycle"
 #: Wait for the one lock of all users, and release it.

@@ -14,7 +14,18 @@ from bench import http
 from bench.checkout import HERE, code_path, programs
 from bench.nodes import Nodes
 from bench.scenarios import OURS
-from bench.systems import CONTENDED_LOCK, KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, SEND, WRITE
+from bench.systems import (
+    CONTENDED_LOCK,
+    KEYS,
+    LOCK_ACQUIRE,
+    LOCK_AGAIN,
+    LOCK_CYCLE,
+    QUEUE_BATCH,
+    QUEUE_CYCLE,
+    READ,
+    SEND,
+    WRITE,
+)
 from bench.systems.programs import wait_until
 from bench.users import Address, Refused, Work
 from mufakat_server.common.settings.config import PEER_PORT_OFFSET
@@ -27,7 +38,7 @@ ALL_GROUPS = ("lock", "queue", "cache")
 #: The Raft group that handles each operation.
 GROUPS = {
     WRITE: "cache", READ: "cache", LOCK_ACQUIRE: "lock", LOCK_CYCLE: "lock", CONTENDED_LOCK: "lock",
-    SEND: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
+    LOCK_AGAIN: "lock", SEND: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
 }  # fmt: skip
 
 _numbers = count()
@@ -56,6 +67,10 @@ def _read(value: bytes, address: Address) -> Work:
 
 def _lock_acquire(value: bytes, address: Address) -> Work:
     yield from _ask(address, "/lock/acquire", b'{"key":"kept-%d","client_id":"bench"}' % next(_numbers))
+
+
+def _lock_again(value: bytes, address: Address) -> Work:
+    yield from _ask(address, "/lock/acquire", b'{"key":"held-%d","client_id":"bench"}' % (next(_numbers) % KEYS))
 
 
 def _lock_cycle(value: bytes, address: Address) -> Work:
@@ -88,8 +103,8 @@ class Mufakat:
     answer_length = staticmethod(http.answer_length)
     greet = None
     works = MappingProxyType({
-        WRITE: _write, READ: _read, LOCK_ACQUIRE: _lock_acquire, LOCK_CYCLE: _lock_cycle, SEND: _send,
-        QUEUE_CYCLE: _queue_cycle, QUEUE_BATCH: _queue_batch,
+        WRITE: _write, READ: _read, LOCK_ACQUIRE: _lock_acquire, LOCK_AGAIN: _lock_again, LOCK_CYCLE: _lock_cycle,
+        SEND: _send, QUEUE_CYCLE: _queue_cycle, QUEUE_BATCH: _queue_batch,
     })  # fmt: skip
 
     def __init__(self, checkout: Path = HERE) -> None:
