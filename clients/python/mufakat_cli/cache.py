@@ -41,7 +41,7 @@ def get_command(cluster: Cluster, key: str, db: int | None) -> None:
 
     A Redis collection, such as a list, is printed as JSON with `$type`, `length` and the first 1,000 `items`.
     """
-    response = cluster.ask("cache.get", changes=False, key=name_in(db, key))
+    response = cluster.read("cache.get", key=name_in(db, key))
     if not response["ok"]:
         raise NotFound(f"There is no value for `{key}`.", response)
     cluster.print_response(response, lambda: print_value(response["val"]))

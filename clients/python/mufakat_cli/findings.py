@@ -6,7 +6,6 @@ understandable without knowledge of Raft.
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
 from shlex import quote
 from types import MappingProxyType
 from typing import Any
@@ -111,33 +110,31 @@ def findings_of(
     # A requested partition is reported instead of its symptoms, whose advice would be wrong.
     cut, stopped = view.isolated, view.lost_to_partitions()
     return [
-        *chain(
-            _partitions(responses, stopped),
-            _groups_down(members, groups),
-            _split_groups(members),
-            _too_old(view, too_new),
-            # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
-            _leaders(view, {*too_new, *stopped}),
-            _nodes_down(view, groups),
-            _disconnected_from_leader({node: each for node, each in responses.items() if node not in cut}),
-            _not_ready(view, stopped),
-            _damaged_payloads(responses),
-            _overloads(responses),
-            _token_files(responses),
-            _redis_ports(responses),
-            _disks(responses),
-            _limits(limits, queues),
-            _full_queues(queues, limits),
-            _certificates(responses),
-            _single_voter(members),
-            _authentication(responses, addresses),
-            _versions(responses),
-            _elections(elections, responses, {member.group for member in members if member.node in cut}),
-            _clocks(elections),
-            _long_jobs(queues),
-            _blocked_schedules(schedules, queues),
-            _dead_letters(queues),
-        )
+        *_partitions(responses, stopped),
+        *_groups_down(members, groups),
+        *_split_groups(members),
+        *_too_old(view, too_new),
+        # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
+        *_leaders(view, {*too_new, *stopped}),
+        *_nodes_down(view, groups),
+        *_disconnected_from_leader({node: each for node, each in responses.items() if node not in cut}),
+        *_not_ready(view, stopped),
+        *_damaged_payloads(responses),
+        *_overloads(responses),
+        *_token_files(responses),
+        *_redis_ports(responses),
+        *_disks(responses),
+        *_limits(limits, queues),
+        *_full_queues(queues, limits),
+        *_certificates(responses),
+        *_single_voter(members),
+        *_authentication(responses, addresses),
+        *_versions(responses),
+        *_elections(elections, responses, {member.group for member in members if member.node in cut}),
+        *_clocks(elections),
+        *_long_jobs(queues),
+        *_blocked_schedules(schedules, queues),
+        *_dead_letters(queues),
     ]
 
 

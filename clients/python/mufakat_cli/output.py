@@ -85,6 +85,16 @@ def warn(sentence: str) -> None:
     click.echo(visible(f"Warning: {sentence}"), err=True)
 
 
+def confirm(question: str) -> bool:
+    """Prompts for yes or no. Raises `KeyboardInterrupt` on Ctrl-C, and `click.Abort` at the end of input."""
+    try:
+        return click.confirm(question, err=True)
+    except click.Abort as abort:
+        if isinstance(abort.__context__, KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        raise
+
+
 def console() -> "Console":
     """Returns the console for tables. It uses colours only on a terminal, and respects NO_COLOR."""
     # Imported late, because the import is slow and only tables need it.

@@ -8,8 +8,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
-from types import TracebackType
-from typing import Any, NamedTuple
+from typing import Any
 
 from aiohttp import WSServerHandshakeError
 from msgspec import convert
@@ -38,13 +37,6 @@ _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name. 
 
 #: The response of each node, by node id. A text says why there is none, and follows the node's name in a sentence.
 NodeResponses = Mapping[str, dict[str, Any] | str]
-
-
-class Outcomes(NamedTuple):
-    """The results of one request to several nodes, by node id."""
-
-    done: dict[str, Mapping[str, object]]
-    failed: dict[str, CommandFailed]
 
 
 class ClockOffset:
@@ -87,9 +79,7 @@ class Site:
         self._session = open_session(self._trust)
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         streams = (*self._streams.values(), *([] if self._gateway is None else [self._gateway]))
         await asyncio.gather(*(each.close() for each in streams))
         await self._session.close()
@@ -161,18 +151,20 @@ class Site:
             raise _ERRORS_BY_STATUS.get(status, CommandFailed)(str(response["detail"]), response)
         return response
 
-    async def ask_each(self, node_ids: Sequence[str], operation: str, body: Mapping[str, object]) -> Outcomes:
-        """Asks the nodes concurrently. A failure at one node does not stop the others."""
+    async def ask_each(
+        self, node_ids: Sequence[str], operation: str, body: Mapping[str, object]
+    ) -> tuple[dict[str, Mapping[str, object]], dict[str, CommandFailed]]:
+        """Asks all nodes concurrently, even if some fail. Returns the responses and the errors, by node id."""
         asked = (self.ask(node, operation, body) for node in node_ids)
-        outcomes = Outcomes({}, {})
+        done, failed = {}, {}
         for node, result in zip(node_ids, await asyncio.gather(*asked, return_exceptions=True), strict=True):
             if isinstance(result, CommandFailed):
-                outcomes.failed[node] = result
+                failed[node] = result
             elif isinstance(result, BaseException):
                 raise result
             else:
-                outcomes.done[node] = result
-        return outcomes
+                done[node] = result
+        return done, failed
 
     def _stream_to(self, node: str) -> WebSocketLink:
         return self._gateway if self._gateway is not None and node == self._gateway.node else self._streams[node]

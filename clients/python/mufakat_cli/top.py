@@ -1,7 +1,7 @@
 """The `mufakat top` command, a live view of request rates, the busiest queues and the most contended locks."""
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -134,13 +134,9 @@ def figures_of(history: "NodeResponses") -> dict[str, dict[str, float | None]]:
             group, is_of_group, name = column.partition(".")
             if is_of_group:
                 figures = found.setdefault(group, {})
-                figures[name] = _joined([figures.get(name), values[-1] if values else None], is_sum="per_s" in name)
+                known = [each for each in (figures.get(name), *values[-1:]) if each is not None]
+                figures[name] = None if not known else sum(known) if "per_s" in name else max(known)
     return dict(sorted(found.items()))
-
-
-def _joined(values: Iterable[float | None], *, is_sum: bool) -> float | None:
-    known = [each for each in values if each is not None]
-    return None if not known else sum(known) if is_sum else max(known)
 
 
 def describe(group: str, figures: Mapping[str, float | None]) -> str:

@@ -24,7 +24,7 @@ from .sender import RequestFailed, Sender
 #: below 7/8, where the policy `noeviction` begins to reject writes.
 START_SHARE_MAX = 0.75
 RUN_SHARE_MAX = 0.85
-#: What the cache counts for a line besides its key and its value, rounded up.
+#: Bytes that each cache entry needs in addition to its key and value, rounded up.
 LINE_OVERHEAD_BYTES = 400
 
 _SAMPLE = re.compile(r'^mufakat_limit(_used)?\{(?=.*group="cache").*limit="(lines|bytes)_max".*\} (\S+)$', re.M)
@@ -39,61 +39,58 @@ class Usage(Struct):
     bytes_max: int = 0
 
 
-class Room:
-    def __init__(self, sender: Sender, info: ConnectionInfo) -> None:
-        self._sender = sender
-        self._info = info
+async def check_room(sender: Sender, info: ConnectionInfo, *, lines: int, line_bytes: int, share_max: float) -> None:
+    """Checks that the cache has room for more lines, each with `line_bytes` of key and value.
 
-    async def check(self, *, lines: int, line_bytes: int, share_max: float) -> None:
-        """Checks that the cache has room for more lines, each with `line_bytes` of key and value.
-
-        Raises:
-            CommandFailed: the cache is too full, or its usage is not available.
-            RequestFailed: the cache did not respond.
-        """
-        usage = await self._read()
-        for name, used, added, limit in (
-            ("lines_max", usage.lines, lines, usage.lines_max),
-            ("bytes_max", usage.bytes, lines * (line_bytes + LINE_OVERHEAD_BYTES), usage.bytes_max),
-        ):
-            if used + added > share_max * limit:
-                needed = f", and the benchmark needs {added:,} more" if added else ""
-                raise CommandFailed(
-                    f"The cache uses {used:,} of its `{name}` of {limit:,}{needed}. Above {share_max:.0%}, the "
-                    "benchmark could cause evictions. Raise the limit, lower --clients or --size, or run "
-                    f"{suggest('bench', 'lock', 'queue')}."
-                )
-
-    async def _read(self) -> Usage:
-        usage = Usage()
-        # An older node rejects the operation. If the token is the cause, the metrics are rejected, too.
-        with suppress(Refused):
-            usage = await self._sender.ask("cache.eviction", {}, Usage)
-        if not usage.lines_max:
-            usage = Usage(**_limits_in(await self._metrics()))
-        if not (usage.lines_max and usage.bytes_max):
+    Raises:
+        CommandFailed: the cache is too full, or its usage is not available.
+        RequestFailed: the cache did not respond.
+    """
+    usage = await _read(sender, info)
+    for name, used, added, limit in (
+        ("lines_max", usage.lines, lines, usage.lines_max),
+        ("bytes_max", usage.bytes, lines * (line_bytes + LINE_OVERHEAD_BYTES), usage.bytes_max),
+    ):
+        if used + added > share_max * limit:
+            needed = f", and the benchmark needs {added:,} more" if added else ""
             raise CommandFailed(
-                "The nodes do not show how full the cache is, so the benchmark could cause evictions. Upgrade them, "
-                f"use a token without prefixes, or run {suggest('bench', 'lock', 'queue')}."
+                f"The cache uses {used:,} of its `{name}` of {limit:,}{needed}. Above {share_max:.0%}, the "
+                "benchmark could cause evictions. Raise the limit, lower --clients or --size, or run "
+                f"{suggest('bench', 'lock', 'queue')}."
             )
-        return usage
 
-    async def _metrics(self) -> str:
-        """Returns the metrics of a cache node, or an empty string if the token may not read them."""
-        url = f"{(await self._sender.link('cache')).address}/metrics"
-        headers = {"Accept": "text/plain"}
-        if self._info.token is not None:
-            headers["Authorization"] = f"Bearer {self._info.token}"
-        try:
-            async with (
-                open_session(ssl_context_for(self._info.ca)) as session,
-                session.get(url, headers=headers, timeout=ClientTimeout(TIMEOUT_SECONDS)) as response,
-            ):
-                if response.status >= 500:
-                    raise RequestFailed(f"{url} responded with status {response.status}.")
-                return await response.text() if response.status == 200 else ""
-        except (OSError, ClientError) as error:
-            raise RequestFailed(f"{url}: {why(error)}") from None
+
+async def _read(sender: Sender, info: ConnectionInfo) -> Usage:
+    usage = Usage()
+    # An older node rejects the operation. If the token is the cause, the metrics are rejected, too.
+    with suppress(Refused):
+        usage = await sender.ask("cache.eviction", {}, Usage)
+    if not usage.lines_max:
+        usage = Usage(**_limits_in(await _metrics(sender, info)))
+    if not (usage.lines_max and usage.bytes_max):
+        raise CommandFailed(
+            "The nodes do not show how full the cache is, so the benchmark could cause evictions. Upgrade them, "
+            f"use a token without prefixes, or run {suggest('bench', 'lock', 'queue')}."
+        )
+    return usage
+
+
+async def _metrics(sender: Sender, info: ConnectionInfo) -> str:
+    """Returns the metrics of a cache node, or an empty string if the token may not read them."""
+    url = f"{(await sender.link('cache')).address}/metrics"
+    headers = {"Accept": "text/plain"}
+    if info.token is not None:
+        headers["Authorization"] = f"Bearer {info.token}"
+    try:
+        async with (
+            open_session(ssl_context_for(info.ca)) as session,
+            session.get(url, headers=headers, timeout=ClientTimeout(TIMEOUT_SECONDS)) as response,
+        ):
+            if response.status >= 500:
+                raise RequestFailed(f"{url} responded with status {response.status}.")
+            return await response.text() if response.status == 200 else ""
+    except (OSError, ClientError) as error:
+        raise RequestFailed(f"{url}: {why(error)}") from None
 
 
 def _limits_in(metrics: str) -> Mapping[str, int]:

@@ -142,7 +142,7 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
     TOKEN is the token that `acquire` printed. It is optional with --owner. Exit code 5 means that you no longer
     hold the lock. Without --owner, the code is 3 instead if the lock has a newer holder.
     """
-    owner, token = _hold(cluster, key, token, owner)
+    owner = _owner_of(cluster, key, token, owner)
     response = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
     if not response["ok"]:
         raise NotFound(f"{owner} does not hold `{key}`.", response)
@@ -157,7 +157,7 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
 @with_cluster_and_json
 def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, owner: str | None) -> None:
     """Make the lock KEY expire --ttl seconds from now. TOKEN, --owner and the exit codes are as for `release`."""
-    owner, token = _hold(cluster, key, token, owner)
+    owner = _owner_of(cluster, key, token, owner)
     response = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
     if not response["ok"]:
         raise NotFound(f"{owner} does not hold `{key}`.", response)
@@ -224,13 +224,9 @@ def _print_holders(holders: list[dict[str, Any]]) -> None:
 @click.option("--after", metavar="KEY", help="Start after this key.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
-def list_command(
-    cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
-) -> None:
+def list_command(cluster: Cluster, limit: int, **filters: Any) -> None:
     """List the locks that are held."""
-    response = cluster.read_pages(
-        "lock.list", "locks", limit, prefix=prefix, contains=contains, sort=sort, after=after
-    )
+    response = cluster.read_pages("lock.list", "locks", limit, **filters)
 
     def show() -> None:
         rows = []
@@ -393,15 +389,15 @@ def _me() -> str:
     return f"{user}@{socket.gethostname()}"
 
 
-def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> tuple[str, int | None]:
-    """Returns the owner and the token of the hold that the user specified.
+def _owner_of(cluster: Cluster, key: str, token: int | None, owner: str | None) -> str:
+    """Returns the owner of the hold that the user specified.
 
     Raises:
         NotFound: the hold with this token has ended.
         click.UsageError: neither a token nor an owner was given.
     """
     if owner is not None:
-        return owner, token
+        return owner
     if token is None:
         # Require the token, so that a newer hold of the same user is not affected by mistake.
         raise click.UsageError(
@@ -410,7 +406,7 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
     response = cluster.read("lock.validate", key=key, token=token)
     if not response["ok"]:
         raise NotFound(f"The hold of `{key}` with the token {token} has ended.", response)
-    return response["owner"], token
+    return str(response["owner"])
 
 
 def _mode(each: Mapping[str, Any]) -> str:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from ..output import visible
+from ..output import visible, warn
 
 if TYPE_CHECKING:
     from mufakat import Client
@@ -100,11 +100,10 @@ def period_of(given: str | None, start: str | None, every: str | None = None) ->
             "hour, day, week or month, or a text such as a date."
         )
     if _LIKE_A_DURATION.fullmatch(given):
-        warning = (
-            f"Warning: the period {given!r} is a label that never changes, so the job runs only once. To run it once "
-            "per interval, use --every, such as --every 15m."
+        warn(
+            f"the period {given!r} is a label that never changes, so the job runs only once. To run it once per "
+            "interval, use --every, such as --every 15m."
         )
-        click.echo(visible(warning), err=True)
     return Period(given)
 
 

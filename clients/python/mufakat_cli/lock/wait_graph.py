@@ -29,8 +29,6 @@ class WaitGraph:
                 self._held[edge["owner"]].append(edge["key"])
             else:
                 self._waiters[edge["key"]].append((edge["place"], edge["owner"]))
-        for waiters in self._waiters.values():
-            waiters.sort()
         self._shown: set[str] = set()
 
     def trees(self) -> "list[Tree]":
@@ -54,11 +52,11 @@ class WaitGraph:
         from rich.tree import Tree
 
         tree = Tree(Text(visible(title)))
-        for position, owner in self._waiters[key]:
+        for position, owner in sorted(self._waiters[key]):
             node = tree.add(Text(visible(f"{position}. {owner} waits for it")))
             # An owner may wait for several locks. Show its subtree only once.
-            for each in self._below(owner) if owner not in self._shown else ():
-                node.children.append(each)
+            if owner not in self._shown:
+                node.children += self._below(owner)
         return tree
 
 

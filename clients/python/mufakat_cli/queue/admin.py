@@ -10,7 +10,7 @@ import click
 from ..advice import suggest
 from ..connection import Cluster, with_cluster_and_json
 from ..errors import BadUsage, CommandFailed, Conflict, NotFound
-from ..output import note, visible, warn
+from ..output import confirm, note, visible, warn
 from ..values import value_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
@@ -45,7 +45,7 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
         cluster.print_response(preview, lambda: click.echo(f"Dry run, nothing was changed. {effect}"))
         return
     asks = not is_agreed and not REMOVING.isdisjoint(changes) and _is_interactive()
-    if asks and (effect := _preview(cluster, queue, changes)) and not _is_agreed(f"{effect} Continue?"):
+    if asks and (effect := _preview(cluster, queue, changes)) and not confirm(f"{effect} Continue?"):
         raise CommandFailed("Nothing was changed.")
     response = _configure(cluster, queue, changes)
     if "removes" in response:
@@ -207,19 +207,8 @@ def _confirm_loss(count: int) -> None:
     """Prompts for confirmation that `count` messages will be lost. Raises an error unless the user agrees."""
     if not sys.stdin.isatty():
         raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
-    if not _is_agreed(f"Messages that will be lost: {count}. Continue?"):
+    if not confirm(f"Messages that will be lost: {count}. Continue?"):
         raise CommandFailed("Nothing was changed.")
-
-
-def _is_agreed(question: str) -> bool:
-    """Prompts for yes or no. Raises `KeyboardInterrupt` on Ctrl-C."""
-    try:
-        return click.confirm(question, err=True)
-    except click.Abort as abort:
-        # click raises `Abort` for both Ctrl-C and end of input.
-        if isinstance(abort.__context__, KeyboardInterrupt):
-            raise KeyboardInterrupt from None
-        raise
 
 
 ADMINISTRATION: tuple[click.Command, ...] = (

@@ -7,8 +7,9 @@ that was redelivered to another consumer.
 import os
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from hashlib import sha256
 from typing import Any
 
 import click
@@ -20,7 +21,6 @@ from ..errors import Conflict, NotFound, paused
 from ..output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
 from ..values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 from .admin import ADMINISTRATION, STATES, absent, stats_of
-from .lines import send_lines
 from .moves import MOVES
 from .schedules import COMMANDS
 
@@ -38,6 +38,12 @@ VISIBILITY_SECONDS_MAX = 12 * 3600.0
 NOT_CANCELLED = {
     "in_flight": "a consumer is working on it and is asked to stop",
     "not_found": "it is already done, cancelled or a dead letter",
+}
+#: Message state -> the heading and the cell of the column that `peek` adds for that state.
+_STATE_COLUMNS: dict[str, tuple[str, Callable[[dict[str, Any]], str]]] = {
+    "in_flight": ("CONSUMER", lambda row: f"{row['consumer']} via {row['node']}" if row.get("consumer") else NONE),
+    "delayed": ("DUE IN", lambda row: seconds(row["due_in_s"])),
+    "dead": ("WHY", lambda row: row.get("failed", {}).get("reason") or NONE),
 }
 
 
@@ -108,7 +114,7 @@ def send_command(
     if has_lines:
         if dedup_id is not None:
             raise click.UsageError("--once and --lines cannot be combined: only one line would be sent. Use --key.")
-        send_lines(cluster, queue, lines_of(value, is_text=is_text), options, key)
+        _send_lines(cluster, queue, lines_of(value, is_text=is_text), options, key)
         return
     payload = value_of(value, is_text=is_text)
     if not is_text and looks_like_json_lines(value, payload):
@@ -120,6 +126,47 @@ def send_command(
     if response.get("duplicate"):
         note(f"`{dedup_id}` is already in the queue.")
     cluster.print_response(response, lambda: click.echo(response["msg_id"]))
+
+
+def _send_lines(
+    cluster: Cluster, queue: str, lines: Mapping[int, Any], options: Mapping[str, Any], key: str | None
+) -> None:
+    """Sends the values in order, in atomic batches, and prints their ids.
+
+    Args:
+        lines: the values by line number.
+        options: the request fields of every message.
+        key: the idempotency key of the whole input.
+    """
+    # Imported late, so that `--help` stays fast.
+    from mufakat._arguments import key_of
+    from mufakat._values import batches
+
+    try:
+        # The hash leaves room for the batch's position within the maximum length of a key.
+        prefix = key_of(key) and sha256(str(key).encode()).hexdigest()
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    common = {name: value for name, value in options.items() if value is not None}
+    ids: list[str] = []
+    try:
+        for batch in batches({"payload": value, **common} for value in lines.values()):
+            batch_key = prefix and f"{prefix}-{len(ids)}"
+            response = cluster.ask("queue.enq_batch", idempotency_key=batch_key, queue=queue, messages=batch)
+            if "warning" in response and not ids:
+                warn(response["warning"])
+            ids += response["msg_ids"]
+    finally:
+        if 0 < len(ids) < len(lines):
+            click.echo(f"Sending stopped at line {[*lines][len(ids)]}. All earlier lines were sent.", err=True)
+
+    def show() -> None:
+        if ids:
+            click.echo("\n".join(ids))
+        else:
+            note("The input has no values, so no message was sent.")
+
+    cluster.print_response({"ok": True, "msg_ids": ids}, show)
 
 
 def _header(text: str) -> tuple[str, str]:
@@ -260,18 +307,15 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
 @click.argument("queue")
 @click.option("--state", type=click.Choice(STATES), default="ready", show_default=True)
 @click.option("--contains", metavar="TEXT", help="Only messages whose value contains this text.")
-@click.option("--id", "message", metavar="ID", help="Only this message, in any state.")
+@click.option("--id", "msg_id", metavar="ID", help="Only this message, in any state.")
 @click.option("--after", metavar="CURSOR", help="Continue a previous listing.")
 @click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
-def peek_command(
-    cluster: Cluster, queue: str, state: str, contains: str | None, message: str | None, after: str | None, limit: int
-) -> None:
+def peek_command(cluster: Cluster, msg_id: str | None, limit: int, **filters: Any) -> None:
     """Show messages of QUEUE without receiving them."""
-    fields = {"queue": queue, "state": state, "contains": contains, "msg_id": message, "after": after}
-    response = cluster.read_pages("queue.peek", "messages", limit, page_max=PEEK_MAX, **fields)
-    if message and not response["messages"]:
-        raise NotFound(f"There is no message {message}.")
+    response = cluster.read_pages("queue.peek", "messages", limit, page_max=PEEK_MAX, msg_id=msg_id, **filters)
+    if msg_id and not response["messages"]:
+        raise NotFound(f"There is no message {msg_id}.")
 
     def show() -> None:
         headings = ["ID", "AGE", "DELIVERIES", "PRIORITY", "VALUE"]
@@ -279,18 +323,11 @@ def peek_command(
             [each["msg_id"], seconds(each["age_s"]), each["deliveries"], each["priority"], as_text(each["payload"])]
             for each in response["messages"]
         ]
-        if response["state"] == "in_flight":
-            headings.insert(-1, "CONSUMER")
+        if response["state"] in _STATE_COLUMNS:
+            heading, cell_of = _STATE_COLUMNS[response["state"]]
+            headings.insert(-1, heading)
             for row, each in zip(rows, response["messages"], strict=True):
-                row.insert(-1, _consumer(each))
-        elif response["state"] == "delayed":
-            headings.insert(-1, "DUE IN")
-            for row, each in zip(rows, response["messages"], strict=True):
-                row.insert(-1, seconds(each["due_in_s"]))
-        elif response["state"] == "dead":
-            headings.insert(-1, "WHY")
-            for row, each in zip(rows, response["messages"], strict=True):
-                row.insert(-1, each.get("failed", {}).get("reason") or NONE)
+                row.insert(-1, cell_of(each))
         print_table(headings, rows)
 
     cluster.print_response(response, show)
@@ -303,13 +340,9 @@ def peek_command(
 @click.option("--after", metavar="QUEUE", help="Start after this queue.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
-def list_command(
-    cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
-) -> None:
+def list_command(cluster: Cluster, limit: int, **filters: Any) -> None:
     """List the queues, and how many messages each has."""
-    response = cluster.read_pages(
-        "queue.list", "queues", limit, prefix=prefix, contains=contains, sort=sort, after=after
-    )
+    response = cluster.read_pages("queue.list", "queues", limit, **filters)
 
     def show() -> None:
         rows = [
@@ -351,10 +384,6 @@ def _remarks(queue: dict[str, Any]) -> str:
     if count := queue.get("dead_elsewhere"):
         remarks.append(f"{count} dead in {queue['settings']['dead_letter_queue']}")
     return ", ".join(remarks)
-
-
-def _consumer(message: dict[str, Any]) -> str:
-    return f"{message['consumer']} via {message['node']}" if message.get("consumer") else NONE
 
 
 def _delivery(text: str) -> dict[str, Any]:

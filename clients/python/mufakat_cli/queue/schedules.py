@@ -62,11 +62,9 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
 @click.option("--after", metavar="NAME", help="Start after this name.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
-def schedules_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
+def schedules_command(cluster: Cluster, limit: int, **filters: Any) -> None:
     """List the schedules, with their next due time and the outcome of their last run."""
-    response = cluster.read_pages(
-        "queue.schedules", "schedules", limit, page_max=PAGE_MAX, prefix=prefix, after=after
-    )
+    response = cluster.read_pages("queue.schedules", "schedules", limit, page_max=PAGE_MAX, **filters)
 
     def show() -> None:
         rows = [

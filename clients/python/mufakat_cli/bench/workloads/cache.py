@@ -16,7 +16,7 @@ from mufakat._connection.calls import now_s
 
 from ...errors import CommandFailed
 from ..generator import OperationFailed
-from ..room import RUN_SHARE_MAX, START_SHARE_MAX, Room
+from ..room import RUN_SHARE_MAX, START_SHARE_MAX, check_room
 from ..sender import Sender
 from .workload import TTL_SECONDS, Doubt, Plan, Workload
 
@@ -44,7 +44,7 @@ class ClientKey:
     sender: Sender
     #: The last known version. 0 means that the key is absent.
     version: int = 0
-    #: The value of `version`, or None if it comes from a write with an unknown outcome.
+    #: The value that the key should have at `version`. None if it is unknown, as after a write without a response.
     value: str | None = None
     #: When the last acknowledged write was sent, or the start if none is acknowledged.
     sent_s: float = field(default_factory=now_s)
@@ -63,14 +63,15 @@ class CacheWorkload(Workload):
         super().__init__(plan, senders)
         self._keys = [ClientKey(f"{plan.prefix}{each}", self._sender_of(each)) for each in range(plan.clients)]
         self._numbers = count()
-        self._room = Room(senders[0], plan.connection)
         self._room_checked_s = -inf
         #: Set if a key has vanished from a cache that is too full. The key must not be created again.
         self._no_room: CommandFailed | None = None
 
     async def check_room(self, *, is_running: bool) -> None:
         began_s = now_s()
-        await self._room.check(
+        await check_room(
+            self._senders[0],
+            self._plan.connection,
             lines=sum(not key.version for key in self._keys),
             line_bytes=4 * len(self._keys[-1].name) + self._plan.size,
             share_max=RUN_SHARE_MAX if is_running else START_SHARE_MAX,
