@@ -86,15 +86,12 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
     The backup includes every write that was acknowledged before the request.
     """
     call.check_same_origin()
-    group = single_group(call, body.group)
-    copies = _copies(call.context)
-    if copies.locked():
-        raise refused("overloaded", "Other backups are running at this node; wait for them to finish.")
-    async with copies:
-        node, admin = call.context.nodes[group], call.context.admins[group]
+    context, group = call.context, single_group(call, body.group)
+    async with _copying(context, "Other backups are running at this node"):
+        node, admin = context.nodes[group], context.admins[group]
         await node.read_index(call.deadline_ms)
         meta, chunks = _copy(admin)
-        head = _head(call.context, group)
+        head = BackupHead(context.environment.wall_ms(), group, context.node_id, VERSION, context.cluster.id)
         if node.machine.version == VERSION_0:
             chunks = chain((VERSION_0_CHUNK,), chunks)
         async with admin.keeping_payloads() as (manifest, in_memory):
@@ -107,7 +104,7 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
                 yield encoder.payloads(await _read_all(node, in_memory, listed))
             yield encoder.end()
     if body.record:
-        await record_backup(call.context, group, head.taken_ms)
+        await record_backup(context, group, head.taken_ms)
         logger.info("backup taken", group=group, index=meta.index)
 
 
@@ -124,10 +121,7 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
     """Hash this node's state of a group, to compare nodes that run the same release."""
     call.check_same_origin()
     group = single_group(call, body.group)
-    copies = _copies(call.context)
-    if copies.locked():
-        raise refused("overloaded", "Other requests are copying this node's state; wait for them to finish.")
-    async with copies:
+    async with _copying(call.context, "Other requests are copying this node's state"):
         meta, chunks = _copy(call.context.admins[group])
         digest = await hash_of(chunks)
     return StateHash(node=call.context.node_id, group=group, applied_index=meta.index, hash=digest)
@@ -188,9 +182,12 @@ def _move_aside(environment: Environment, directory: Path) -> Path:
     return put_aside(directory, DAMAGED_SUFFIX, files=environment.files, wall_us=environment.wall_us)
 
 
-def _copies(context: NodeContext) -> asyncio.Semaphore:
-    copies = context.parts.setdefault(Copies, Copies())
-    return copies.semaphore
+def _copying(context: NodeContext, problem: str) -> asyncio.Semaphore:
+    """Returns the semaphore for a copy of the state. Rejects the request with `problem` if it would have to wait."""
+    semaphore = context.parts.setdefault(Copies, Copies()).semaphore
+    if semaphore.locked():
+        raise refused("overloaded", f"{problem}; wait for them to finish.")
+    return semaphore
 
 
 def _copy(admin: Administration) -> tuple[SnapshotMeta, Iterator[bytes]]:
@@ -198,7 +195,3 @@ def _copy(admin: Administration) -> tuple[SnapshotMeta, Iterator[bytes]]:
     if copied is None:
         raise refused("not_ready", "This node is catching up; retry shortly or use another node.")
     return copied
-
-
-def _head(context: NodeContext, group: str) -> BackupHead:
-    return BackupHead(context.environment.wall_ms(), group, context.node_id, VERSION, context.cluster.id)

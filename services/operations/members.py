@@ -106,15 +106,15 @@ async def list_members(call: Call, body: GroupQuery) -> Members:
 )
 async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotAMember:
     """Add or remove one server."""
-    if (body.add is None) == (body.remove is None):
+    asked = body.add or body.remove
+    if asked is None or (body.add and body.remove):
         raise bad_request("Give exactly one of `add` and `remove`.")
-    change = _change(body, call.context.settings.client_ports)
+    change = _change(asked, call.context.settings.client_ports)
     if change.action == ADD and not call.context.settings.cluster_secret:
         raise refused(
             "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: nodes authenticate with it."
         )
-    asked = body.add or body.remove
-    groups = requested_groups(call, asked.group if asked is not None else None)
+    groups = requested_groups(call, asked.group)
     changed: dict[str, bool] = {}
     for group in groups:
         try:
@@ -133,14 +133,13 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     return MembersChanged(changed=any(changed.values()), groups=_all_described(call, groups))
 
 
-def _change(body: MembersBody, ports: range) -> MemberChange:
-    if body.remove is not None:
-        return MemberChange(REMOVE, _checked("remove.id", parse_node_id, body.remove.id))
-    assert body.add is not None
-    address = _checked("add.address", parse_address, body.add.address)
+def _change(asked: AddMember | RemoveMember, ports: range) -> MemberChange:
+    if isinstance(asked, RemoveMember):
+        return MemberChange(REMOVE, _checked("remove.id", parse_node_id, asked.id))
+    address = _checked("add.address", parse_address, asked.address)
     if address[1] not in ports:
         raise bad_request(f"`add.address` must have a client port from {ports[0]} to {ports[-1]}.")
-    return MemberChange(ADD, _checked("add.id", parse_node_id, body.add.id), join_address(*address))
+    return MemberChange(ADD, _checked("add.id", parse_node_id, asked.id), join_address(*address))
 
 
 def _checked(field: str, parse: Callable[[str], Parsed], text: str) -> Parsed:

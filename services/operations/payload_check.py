@@ -13,7 +13,6 @@ from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.api.operation import Operations, get, post
-from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.queue.replicated.machine import QueueMachine
@@ -76,17 +75,13 @@ async def check_payloads(call: Call, body: CheckQuery) -> LastPayloadCheck:
     if last is None or not last.running:
         check = context.parts[PayloadCheck] = PayloadCheck(running=True)
         context.background.start("check payloads", _run(node, context.admins[GROUP], check))
-    return _last_check(context)
+    return await payload_check(call, body)
 
 
 @operations.answers("admin.payload_check", get("/admin/payload_check"), right="admin")
 async def payload_check(call: Call, body: CheckQuery) -> LastPayloadCheck:
     """Get the progress or the result of this node's last check of its payload files."""
-    return _last_check(call.context)
-
-
-def _last_check(context: NodeContext) -> LastPayloadCheck:
-    return LastPayloadCheck(node=context.node_id, check=context.parts.get(PayloadCheck))
+    return LastPayloadCheck(node=call.context.node_id, check=call.context.parts.get(PayloadCheck))
 
 
 async def _run(node: Replica[QueueMachine], admin: Administration, check: PayloadCheck) -> None:

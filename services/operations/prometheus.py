@@ -167,10 +167,7 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "Replica"]) -> None:
         return [(group, node) for group, node in nodes.items() if node.machine.has_state]
 
     def watch(family: GaugeFamily, value: Callable[[IdempotencyTable], float]) -> None:
-        def read() -> Iterable[Row]:
-            return [((group,), value(node.machine.idempotency)) for group, node in with_state()]
-
-        family.watch(read)
+        family.watch(lambda: [((group,), value(node.machine.idempotency)) for group, node in with_state()])
 
     watch(metrics.mufakat_idempotency_bytes, lambda table: table.bytes + table.archive.bytes)
     watch(metrics.mufakat_idempotency_keys, lambda table: len(table) + len(table.archive))

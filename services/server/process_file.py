@@ -74,7 +74,7 @@ class ProcessFile:
     def note(self, node: str) -> None:
         """Records that this process runs the node. Raises OSError."""
         pid = os.getpid()
-        self._write(json.dumps(asdict(ProcessRecord(node, pid, start_mark(pid) or ""))))
+        self._write(ProcessRecord(node, pid, start_mark(pid) or ""))
 
     def leave(self, started: str = "") -> None:
         """Records a clean exit, and keeps the node id. `started` is the start time of the process. Raises OSError."""
@@ -88,10 +88,9 @@ class ProcessFile:
         """Returns False if the path no longer refers to the locked file, as after the directory was deleted."""
         mine = os.fstat(self.descriptor)
         try:
-            there = os.stat(self.path)
+            return os.path.samestat(mine, os.stat(self.path))
         except OSError:
             return False
-        return (mine.st_dev, mine.st_ino) == (there.st_dev, there.st_ino)
 
     def close(self) -> None:
         """Closes the file. This releases the lock unless another process has inherited it."""
@@ -99,10 +98,10 @@ class ProcessFile:
 
     def _note_instead(self, pid: int, started: str = "") -> None:
         node = _field(os.pread(self.descriptor, RECORD_BYTES, 0), "node")
-        self._write(json.dumps(asdict(ProcessRecord(str(node or ""), pid, started))))
+        self._write(ProcessRecord(str(node or ""), pid, started))
 
-    def _write(self, text: str) -> None:
-        content = text.encode().ljust(RECORD_BYTES - 1) + b"\n"
+    def _write(self, record: ProcessRecord) -> None:
+        content = json.dumps(asdict(record)).encode().ljust(RECORD_BYTES - 1) + b"\n"
         assert len(content) == RECORD_BYTES
         os.pwrite(self.descriptor, content, 0)
 

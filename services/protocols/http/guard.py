@@ -8,7 +8,6 @@ headers are checked: `Origin` blocks cross-origin requests, `Host` blocks DNS re
 cross-site GET requests that have no `Origin`, such as image loads.
 """
 
-import binascii
 from base64 import urlsafe_b64decode
 from collections.abc import Collection
 from urllib.parse import urlsplit
@@ -188,7 +187,7 @@ def _secret_of(headers: CIMultiDictProxy[str]) -> str:
             text = name.removeprefix(TOKEN_SUBPROTOCOL)
             try:
                 return urlsafe_b64decode(text + "=" * (-len(text) % 4)).decode()
-            except (binascii.Error, ValueError):
+            except ValueError:
                 return ""
     return ""
 

@@ -47,11 +47,7 @@ HEADERS = {
 
 
 def routes(settings: Settings) -> Iterator[web.RouteDef]:
-    files = {
-        str(path.relative_to(FOLDER).as_posix()): path
-        for path in FOLDER.rglob("*")
-        if path.suffix in CONTENT_TYPES
-    }
+    files = {path.relative_to(FOLDER).as_posix(): path for path in FOLDER.rglob("*") if path.suffix in CONTENT_TYPES}
 
     async def page(request: web.Request) -> web.StreamResponse:
         authority = authority_of(request.headers, request.transport, settings)

@@ -137,8 +137,7 @@ def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str],
     usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
     command = configure_of(name, usual | dict(attributes), queues, now_s)
     labels = (*(command.labels or ()), (LABEL_PREFIX + CREATED, str(now_s)), *tags.items())
-    deliveries = 0 if command.max_deliveries is None else command.max_deliveries
-    return replace(command, labels=labels, max_deliveries=deliveries, begins=True)
+    return replace(command, labels=labels, max_deliveries=command.max_deliveries or 0, begins=True)
 
 
 def _number(attribute: str, text: str) -> int:

@@ -42,7 +42,7 @@ _ENDLESS = "The response never ends, so Swagger UI cannot show it. Run the reque
 def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yields each HTTP path of the operation with its description. A WebSocket-only operation has none."""
     for path in operation.paths:
-        described = _about(operation) | _request(operation, schemas) | _responses(operation, schemas, table)
+        described = _about(operation) | _request(operation, schemas) | _responses(operation, table)
         if operation.events:
             described["description"] = f"{described.get('description', '')}\n\n{_ENDLESS}".lstrip()
         if path != operation.at.path:
@@ -144,7 +144,7 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
 # Successful responses
 
 
-def _responses(operation: Operation, schemas: Schemas, table: Table) -> dict[str, Any]:
+def _responses(operation: Operation, table: Table) -> dict[str, Any]:
     done: dict[str, Any] = {"description": "Success, or `ok: false` with an expected reason."}
     links = links_of(operation, table)
     if links:
