@@ -40,7 +40,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import (
 )
 from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError, format_os_error
 from mufakat_server.services.tools.launcher.home import DOWN
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.logs.view import LogView, by_time, wants_colours
 from mufakat_server.services.tools.launcher.node_client import SLOW_PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.tools.launcher.printing import echo
@@ -272,7 +272,7 @@ def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool,
         # Show all lines. With only the last few, an operator could miss an action, or blame the wrong person for it.
         lines = AUDIT_LINES_MAX
     backend = LauncherContext.from_environ().require_backend()
-    nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)
+    nodes = backend.topology.select(node) or list(backend.topology.nodes)
     colours = wants_colours(sys.stdout, os.environ)
     view = LogView([each.id for each in nodes], as_json=as_json, colours=colours)
     try:

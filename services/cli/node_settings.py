@@ -13,7 +13,7 @@ from mufakat_server.common.settings.placeholders import check_secrets
 from mufakat_server.common.settings.review import review_names, review_values
 from mufakat_server.common.settings.token_file import read_lines, tokens_in
 from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX
-from mufakat_server.services.tools.launcher.errors import UsageError
+from mufakat_server.services.tools.launcher.errors import UsageError, as_usage_error
 
 ENV_FILE = click.option(
     "--env-file",
@@ -74,9 +74,7 @@ def check_files(settings: Settings) -> None:
     # Imported lazily, so that the other commands start fast.
     from mufakat_server.services.base.node.tls_setup import encryption
 
-    try:
+    with as_usage_error(SettingsError):
         encryption(settings)
         if settings.auth_tokens_file:
             tokens_in(read_lines(settings.auth_tokens_file), settings.auth_tokens)
-    except SettingsError as error:
-        raise UsageError(f"{error}.") from error

@@ -8,7 +8,7 @@ from mufakat_cli.advice import assignment
 from mufakat_server.common.settings.parsers import parse_host, parse_node_id
 from mufakat_server.services.tools.launcher.commands.configuring import set_settings, show_settings
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
-from mufakat_server.services.tools.launcher.errors import ClusterError, UsageError
+from mufakat_server.services.tools.launcher.errors import ClusterError, as_usage_error
 from mufakat_server.services.tools.launcher.printing import echo
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 
@@ -91,10 +91,8 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
 
 def _node(text: str) -> tuple[str, tuple[str, ...]]:
     id, _, hosts = text.partition("=")
-    try:
+    with as_usage_error(ValueError):
         return parse_node_id(id), tuple(parse_host(each) for each in hosts.split(",") if each)
-    except ValueError as error:
-        raise UsageError(f"{error}.") from error
 
 
 COMMANDS = (config_group, certs_command)

@@ -14,7 +14,7 @@ from mufakat_server.services.tools.launcher.commands.status import status_text
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, down, up
 from mufakat_server.services.tools.launcher.errors import Conflict, UsageError
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.settings import OWN_VARIABLES, SHARED
 from tests.cluster.tools import environ_of, mufakat
 

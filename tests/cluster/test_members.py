@@ -13,7 +13,7 @@ from mufakat_server.services.tools.launcher.access import call as ask_once
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, down, up
-from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode, cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import LocalNode, cluster_view_of
 from tests.cluster.tools import GROUPS, Cluster, ask, call, mufakat, reasons, start_node, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -26,7 +26,7 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import UpOption
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, UsageError, format_os_error
 from mufakat_server.services.tools.launcher.home import STARTING, UP, Home, Record, new_cluster
 from mufakat_server.services.tools.launcher.inspection import waiting
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.processes import is_port_free
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import (

@@ -10,7 +10,7 @@ from mufakat_cli.reports import GroupReport, NodeReport
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.commands.nodes import stop_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
-from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode
+from mufakat_server.services.tools.launcher.inspection.local_view import LocalNode
 from mufakat_server.services.tools.launcher.topology import Node
 from tests.cluster.tools import COMMAND, mufakat, running
 

@@ -15,7 +15,7 @@ from mufakat_server.services.tools.launcher.commands.status import status_text
 from mufakat_server.services.tools.launcher.commands.up_and_down import down, up
 from mufakat_server.services.tools.launcher.errors import UsageError
 from mufakat_server.services.tools.launcher.home import Cluster, Record, new_cluster
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
 from mufakat_server.services.tools.launcher.settings import changed
 from mufakat_server.services.tools.launcher.topology import Node

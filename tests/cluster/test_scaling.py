@@ -10,7 +10,7 @@ from mufakat_server.services.tools.launcher.commands import members
 from mufakat_server.services.tools.launcher.commands.members import NODES_MAX, Target, remove_member, scale
 from mufakat_server.services.tools.launcher.errors import UsageError
 from mufakat_server.services.tools.launcher.home import Home
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES, Node
 from tests.cluster.load import Clients
 from tests.cluster.tools import GROUPS, mufakat, running, running_cluster, wait_until

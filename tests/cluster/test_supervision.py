@@ -22,7 +22,7 @@ from mufakat_server.services.tools.launcher.commands.status import next_steps, s
 from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, choose_mode, down, up
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.tools.launcher.home import Record
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from tests.cluster.tools import COMMAND, NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
 

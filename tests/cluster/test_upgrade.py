@@ -11,7 +11,7 @@ from mufakat_server.services.base.version import VERSION
 from mufakat_server.services.tools.launcher.commands.nodes import start_nodes, stop_nodes
 from mufakat_server.services.tools.launcher.commands.status import status_text
 from mufakat_server.services.tools.launcher.errors import ClusterError
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.recovery.repair import repair_node
 from tests.cluster.tools import NODES, Cluster, ask, call, mark, node_folder, patched_cluster, reasons, wait_until
 from tests.services.releases import NEXT

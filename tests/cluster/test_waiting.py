@@ -18,7 +18,7 @@ from mufakat_server.services.tools.launcher import printing
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.inspection import waiting
-from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode
+from mufakat_server.services.tools.launcher.inspection.local_view import LocalNode
 from mufakat_server.services.tools.launcher.topology import Node
 
 NODE = Node("node1", ("cache",), 8001)

@@ -30,7 +30,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import start_nodes
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext, UpOptions, up
 from mufakat_server.services.tools.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from mufakat_server.services.tools.launcher.processes import holder, is_port_free, kill_all
 from mufakat_server.services.tools.launcher.redis_ports import redis_port

@@ -21,7 +21,7 @@ from mufakat_server.services.tools.launcher.commands.restarting import restart_n
 from mufakat_server.services.tools.launcher.commands.status import state_of
 from mufakat_server.services.tools.launcher.commands.up_and_down import UpOptions, down, up
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
-from mufakat_server.services.tools.launcher.inspection.cluster_view import cluster_view_of
+from mufakat_server.services.tools.launcher.inspection.local_view import cluster_view_of
 from tests.cluster.load import Clients
 from tests.cluster.recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
 from tests.cluster.session_replay import play

@@ -20,7 +20,7 @@ from mufakat_server.common.settings.parsers import join_address, parse_address, 
 from mufakat_server.common.settings.token_file import FILE_VARIABLE, read_lines, tokens_in
 from mufakat_server.common.settings.tokens import Token, admin_token
 
-from .errors import UsageError
+from .errors import UsageError, as_usage_error
 
 #: Narrower than `hosts.is_loopback`: these skip the TLS name check, and a resolver may send `x.localhost` elsewhere.
 LOOPBACK_HOSTS = ("localhost", LOOPBACK, "::1")
@@ -108,12 +108,10 @@ def call(
 
 def tokens_of(settings: Mapping[str, str], *, with_file: bool = True) -> tuple[Token, ...]:
     """Returns the tokens of the setting and of the token file. Raises UsageError."""
-    try:
+    with as_usage_error(SettingsError):
         found = load_settings({name: settings.get(name, "") for name in ("MUFAKAT_AUTH_TOKENS", FILE_VARIABLE)})
         if with_file and found.auth_tokens_file:
             return tokens_in(read_lines(found.auth_tokens_file), found.auth_tokens)
-    except SettingsError as error:
-        raise UsageError(f"{error}.") from error
     return found.auth_tokens
 
 

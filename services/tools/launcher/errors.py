@@ -12,13 +12,18 @@ errors, which end the command. Docstrings do not list all of them.
 """
 
 import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from mufakat_cli.errors import BadUsage as UsageError
 from mufakat_cli.errors import CommandFailed as ClusterError
 from mufakat_cli.errors import Conflict, NoCluster
 
-__all__ = ["ClusterError", "Conflict", "NoCluster", "UsageError", "format_os_error", "reason", "unreadable"]
+__all__ = [
+    "ClusterError", "Conflict", "NoCluster", "UsageError",
+    "as_usage_error", "format_os_error", "reason", "unreadable",
+]  # fmt: skip
 
 #: Advice for the user, by errno.
 _ADVICE = {
@@ -35,6 +40,15 @@ _ADVICE = {
     errno.ENFILE: "Raise the limit of open files (`ulimit -n`)",
     errno.EIO: "Check the disk for errors (`dmesg`)",
 }
+
+
+@contextmanager
+def as_usage_error(kind: type[ValueError], prefix: str = "") -> Iterator[None]:
+    """Reports an error of a parser or of the settings as a UsageError."""
+    try:
+        yield
+    except kind as error:
+        raise UsageError(f"{prefix}{error}.") from error
 
 
 def format_os_error(error: OSError) -> str:

@@ -21,7 +21,7 @@ import contextlib
 import os
 import secrets
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 import msgspec
@@ -34,7 +34,7 @@ from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.raft.storage.files import sync_descriptor
 from mufakat_server.services.server.process_file import probe_any_release
 
-from .errors import ClusterError, Conflict, NoCluster, UsageError
+from .errors import ClusterError, Conflict, NoCluster, UsageError, as_usage_error
 from .topology import TOPOLOGIES, Node, Topology
 
 try:
@@ -204,17 +204,7 @@ class Home:
     def keep(self, cluster: Cluster) -> None:
         """Saves the cluster's description and state. Raises OSError."""
         self.create()
-        content = _Content(
-            FORMAT,
-            cluster.id,
-            str(self.root),
-            dict(cluster.settings),
-            cluster.record,
-            dict(cluster.added),
-            cluster.busy_redis_ports,
-            cluster.is_without_redis,
-            cluster.has_volumes,
-        )
+        content = msgspec.convert({**asdict(cluster), "format": FORMAT, "home": str(self.root)}, _Content)
         text = msgspec.json.format(msgspec.json.encode(content)).decode() + "\n"
         if not self.cluster_path.exists() or self.cluster_path.read_text(encoding="utf-8", errors="replace") != text:
             write_file(self.cluster_path, text, mode=0o600)
@@ -328,10 +318,8 @@ class Home:
                 f"MUFAKAT_CLUSTER_SECRET is {len(secret)} characters long; at least {CLUSTER_SECRET_LENGTH_MIN} are "
                 "needed."
             )
-        try:
+        with as_usage_error(SettingsError):
             check_secrets(cluster_secret=secret)
-        except SettingsError as error:
-            raise UsageError(f"{error}.") from error
         write_file(self._secret_path, secret + "\n", mode=0o600)
         return secret
 

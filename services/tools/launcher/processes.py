@@ -38,24 +38,17 @@ class Process:
     #: The start time from the operating system. It distinguishes processes that have the same id.
     started: str
     #: The data directory that the process has locked.
-    data_dir: Path | None = None
+    data_dir: Path
 
     def is_alive(self) -> bool:
         """Returns True if the process is running and is not a zombie."""
         return start_mark(self.pid) == self.started
 
-    def send(self, signal_number: int) -> bool:
-        """Sends a signal. Returns False if the process has already exited.
-
-        Raises:
-            PermissionError: the process belongs to another user.
-        """
-        if not self.is_alive():
-            return False
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(self.pid, signal_number)
-            return True
-        return False
+    def send(self, signal_number: int) -> None:
+        """Sends a signal, unless the process has exited. Raises PermissionError if it belongs to another user."""
+        if self.is_alive():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, signal_number)
 
     def freeze(self) -> None:
         """Sends SIGSTOP, and waits until the process has paused or exited. Raises the same errors as `end_all`."""
@@ -70,15 +63,17 @@ class Process:
         """Waits until the process has exited and released its data directory. Returns False on timeout."""
         until = time.monotonic() + timeout_seconds
         # A multithreaded process can appear as a zombie before it has released its file lock, so check the lock too.
-        while self.is_alive() or (self.data_dir is not None and self._holds(self.data_dir)):
+        while self.is_alive() or self._holds_lock():
             if time.monotonic() > until:
                 return False
-            reap(self.pid)
+            # Collect the exit status if the process is our child.
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(self.pid, os.WNOHANG)
             time.sleep(POLL_SECONDS)
         return True
 
-    def _holds(self, data_dir: Path) -> bool:
-        seen = probe_any_release(data_dir)
+    def _holds_lock(self) -> bool:
+        seen = probe_any_release(self.data_dir)
         # The lock may already belong to a new process. The start time in the lock file shows whose lock it is.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
@@ -93,12 +88,6 @@ def is_frozen(pid: int) -> bool:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].startswith(b" T")
     except OSError:
         return False
-
-
-def reap(pid: int) -> None:
-    """Collects the exit status of a child that has exited. Does nothing for other processes."""
-    with contextlib.suppress(ChildProcessError):
-        os.waitpid(pid, os.WNOHANG)
 
 
 def holder(data_dir: Path) -> Process | None:
@@ -134,8 +123,7 @@ def _find_lock_holder(data_dir: Path) -> Process | None:
     time.sleep(POLL_SECONDS)
     found &= _lock_holders(path)
     found.discard(os.getpid())
-    marks = {pid: mark for pid in sorted(found) if (mark := start_mark(pid))}
-    return next((Process(pid, mark, data_dir) for pid, mark in marks.items()), None)
+    return next((Process(pid, mark, data_dir) for pid in sorted(found) if (mark := start_mark(pid))), None)
 
 
 def _lock_holders(path: Path) -> set[int]:
@@ -187,12 +175,8 @@ def end_all(processes: Mapping[str, Process], *, grace_seconds: float) -> set[st
         # A frozen process handles SIGTERM only after it has resumed.
         process.send(signal.SIGCONT)
     until = time.monotonic() + grace_seconds
-    killed = set()
-    for name, process in processes.items():
-        if not process.wait_end(max(0.0, until - time.monotonic())):
-            killed.add(name)
-            process.send(signal.SIGKILL)
-    wait_exited([processes[name] for name in killed])
+    killed = {name for name, each in processes.items() if not each.wait_end(max(0.0, until - time.monotonic()))}
+    kill_all([processes[name] for name in killed])
     return killed
 
 
@@ -200,11 +184,6 @@ def kill_all(processes: Sequence[Process]) -> None:
     """Sends SIGKILL and waits until the processes have exited. Raises the same errors as `end_all`."""
     for process in processes:
         process.send(signal.SIGKILL)
-    wait_exited(processes)
-
-
-def wait_exited(processes: Sequence[Process]) -> None:
-    """Waits until killed processes have exited. Raises TimeoutError."""
     until = time.monotonic() + KILL_SECONDS_MAX
     for process in processes:
         if not process.wait_end(max(0.0, until - time.monotonic())):

@@ -22,7 +22,7 @@ from mufakat_server.common.hosts import is_loopback, split_authority
 from mufakat_server.common.settings.parsers import Address, join_address, parse_cluster
 
 from .access import access_to, address_of
-from .errors import ClusterError, UsageError
+from .errors import ClusterError, as_usage_error
 from .home import Home
 from .node_client import NodeClient, fetch_statuses
 
@@ -74,10 +74,8 @@ def node_addresses(home: Home, environ: Mapping[str, str]) -> list[str]:
     text = environ.get("MUFAKAT_CLUSTER", "").strip()
     if not text or home.cluster() is not None:
         return []
-    try:
+    with as_usage_error(ValueError, "MUFAKAT_CLUSTER: "):
         return [join_address(*address) for address in parse_cluster(text).values()]
-    except ValueError as error:
-        raise UsageError(f"MUFAKAT_CLUSTER: {error}.") from error
 
 
 def clients_at(text: str, environ: Mapping[str, str]) -> list[NodeClient]:

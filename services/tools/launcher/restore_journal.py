@@ -39,9 +39,6 @@ class Restoring:
     #: The group's folder on each node, by node id and relative to the home folder.
     folders: Mapping[str, str]
 
-    def is_of(self, *, group: str, topology: str, checksum: int) -> bool:
-        return (self.group, self.topology, self.checksum) == (group, topology, checksum)
-
     def __str__(self) -> str:
         return (
             f"A restore of the group {self.group} into the {self.topology} topology was interrupted. To finish it, "

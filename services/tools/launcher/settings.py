@@ -21,7 +21,7 @@ from mufakat_server.common.settings.tokens import admin_token
 from mufakat_server.common.settings.variable_names import VARIABLE_PREFIX, check_names, setting_near
 
 from .access import tokens_of
-from .errors import Conflict, UsageError
+from .errors import Conflict, UsageError, as_usage_error
 from .home import Cluster
 from .redis_ports import BUSY_VARIABLE, REDIS_VARIABLE
 from .topology import REDIS_PORT
@@ -138,38 +138,31 @@ def full_name(name: str) -> str:
 
 
 def cluster_id(text: str) -> str:
-    try:
+    with as_usage_error(ValueError, f"{ID_VARIABLE}: "):
         return parse_cluster_id(text)
-    except ValueError as error:
-        raise UsageError(f"{ID_VARIABLE}: {error}.") from error
 
 
 def rows(cluster: Cluster) -> list[tuple[str, str, str]]:
     """Returns `(variable, value, source)` for every setting. The source is "default" or "cluster"."""
-    found = []
-    for variable, setting in SHARED.items():
-        kept = cluster.settings.get(variable)
-        origin = "default" if kept is None else "cluster"
-        found.append((variable, _shown(setting, kept) or "-", origin))
-    return found
+    kept = cluster.settings
+    return [
+        (variable, _shown(setting, kept.get(variable)) or "-", "cluster" if variable in kept else "default")
+        for variable, setting in SHARED.items()
+    ]
 
 
 def _given(environ: Mapping[str, str]) -> dict[str, str]:
     """Returns the validated cluster-wide settings that are set in `environ`."""
-    try:
+    with as_usage_error(SettingsError):
         check_names(environ, SETTINGS)
-    except SettingsError as error:
-        raise UsageError(f"{error}.") from error
     given = {variable: text for variable in SHARED if (text := environ.get(variable, "").strip())}
     _check(given)
     return given
 
 
 def _check(settings: Mapping[str, str]) -> None:
-    try:
+    with as_usage_error(SettingsError):
         check_secrets(load_settings(settings).auth_tokens)
-    except SettingsError as error:
-        raise UsageError(f"{error}.") from error
 
 
 def _check_all(settings: Mapping[str, str]) -> None:

@@ -4,7 +4,7 @@ A topology is a named list of nodes. Each node has an id, the Raft groups that i
 addresses are derived from these. To add a topology, add it to `TOPOLOGIES`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from mufakat_server.common.net.ports import at_risk
@@ -48,14 +48,20 @@ class Topology:
     def peer_port(self, node: Node) -> int:
         return node.client_port + self.peer_port_offset
 
+    def find(self, node_id: str) -> Node | None:
+        return next((node for node in self.nodes if node.id == node_id), None)
+
     def node(self, node_id: str) -> Node:
-        for node in self.nodes:
-            if node.id == node_id:
-                return node
+        if node := self.find(node_id):
+            return node
         raise UsageError(
             f"There is no node {node_id!r} in this cluster ({self.name}). Its nodes are "
             f"{', '.join(node.id for node in self.nodes)}."
         )
+
+    def select(self, node_ids: Iterable[str]) -> list[Node]:
+        """Returns the nodes with these ids, without duplicates."""
+        return [self.node(node_id) for node_id in dict.fromkeys(node_ids)]
 
     def members(self, group: str) -> tuple[Node, ...]:
         """Returns the nodes that host `group`, in topology order."""
@@ -87,8 +93,7 @@ class Topology:
 
     def with_added(self, added: "tuple[Node, ...]") -> "Topology":
         """Returns a copy with additional nodes. Ids that already exist are ignored."""
-        known = {node.id for node in self.nodes}
-        new = tuple(node for node in added if node.id not in known)
+        new = tuple(node for node in added if not self.find(node.id))
         return replace(self, nodes=self.nodes + new, added=self.added | {node.id for node in new})
 
     def shifted(self, port_offset: int) -> "Topology":

@@ -123,8 +123,3 @@ def finish_recovery(directory: Path) -> bool:
         return False
     publish(temporary, real(directory))
     return True
-
-
-def is_alone(disk: Disk, node: NodeId) -> bool:
-    """Returns True if `node` is the only member, in which case there is nothing to recover."""
-    return disk.meta.configuration.members == (node,)

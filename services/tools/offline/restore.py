@@ -237,12 +237,9 @@ def write_initial_log(
     Raises:
         DiskFull, OSError: a write failed.
     """
-    storage, _ = open_storage(directory)
-    try:
+    with closing(open_storage(directory)[0]) as storage:
         storage.save_snapshot(meta, chunks, manifest)
         storage.write([Persist(HardState(max(term, meta.term)), (), meta)])
-    finally:
-        storage.close()
 
 
 def life_of(directory: Path) -> str:

@@ -12,13 +12,13 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from mufakat._arguments import ssl_context_for
-from mufakat_cli import errors
 from mufakat_cli.connection import Cluster
+from mufakat_cli.errors import UnknownOutcome
 from mufakat_cli.site import Site
 from mufakat_server.common.settings.parsers import parse_address
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.tools.launcher.access import Access
-from mufakat_server.services.tools.launcher.errors import ClusterError, NoCluster
+from mufakat_server.services.tools.launcher.errors import ClusterError, NoCluster, UsageError
 from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery.backups import download_backup
 
@@ -101,10 +101,10 @@ class Target:
         """Tries the nodes in turn. The library sends `admin` operations to any node, even one without the cache."""
         info = self._cluster.connection_info
         for url in self._urls:
-            with Cluster((url,), info.token, info.ca) as node, suppress(errors.NoCluster, errors.UnknownOutcome):
+            with Cluster((url,), info.token, info.ca) as node, suppress(NoCluster, UnknownOutcome):
                 try:
                     return node.ask(operation, changes=changes, **fields)
-                except errors.BadUsage:
+                except UsageError:
                     if url in self._cache_urls:
                         raise
         raise NoCluster("No cache node can be reached, or the cache has no leader. `mufakat status` shows why.")

@@ -30,7 +30,7 @@ from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.tools.launcher.backends.backend import NodeProcess
 from mufakat_server.services.tools.launcher.commands.status import version_remarks
-from mufakat_server.services.tools.launcher.inspection.cluster_view import LocalNode
+from mufakat_server.services.tools.launcher.inspection.local_view import LocalNode
 from mufakat_server.services.tools.launcher.topology import Node as TopologyNode
 from mufakat_server.services.tools.offline.disks import loaded_machine
 from tests.helpers import serving

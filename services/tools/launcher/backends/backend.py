@@ -83,7 +83,7 @@ class Backend(ABC):
 
     @abstractmethod
     def end_leftovers(self) -> list[str]:
-        """Stops nodes that still run although the cluster is recorded as down. Returns their names."""
+        """Stops and reports nodes that still run although the cluster is recorded as down. Returns their names."""
 
     @abstractmethod
     def end_all(self) -> None:
@@ -137,9 +137,9 @@ class Backend(ABC):
     def thaw(self, node: Node) -> None:
         """Resumes a frozen node."""
 
-    @abstractmethod
     def dismiss(self, node: Node) -> None:
         """Stops a node that was added to the cluster and later removed from it. Its data is kept."""
+        self.stop(node)
 
     @abstractmethod
     def member_address(self, node: Node) -> str:

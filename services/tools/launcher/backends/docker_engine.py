@@ -154,18 +154,15 @@ def run_logged(
 
     `what` is the progress text. If the command fails, the end of its output is printed.
     """
-    progress = ProgressLine()
     try:
         log_path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with open(log_path, "wb") as log:
+        with open(log_path, "wb") as log, ProgressLine() as progress:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT, env=dict(environ)
             )
             exit_code = _await_end(process, what, progress)
     except OSError as error:
         raise ClusterError(f"`{command[0]}` cannot be run, or its output cannot be saved: {error}.") from error
-    finally:
-        progress.clear()
     if exit_code:
         _print_end(log_path)
     return exit_code
@@ -176,10 +173,8 @@ def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: Progress
     try:
         while True:
             progress.update(f"{what} ({time.monotonic() - began:.0f} s)")
-            try:
+            with contextlib.suppress(subprocess.TimeoutExpired):
                 return process.wait(PROGRESS_SECONDS)
-            except subprocess.TimeoutExpired:
-                continue
     except BaseException:
         # The CLI was interrupted, for example by Ctrl-C. Give the child time to undo its work, then kill it.
         # Even the wait after `kill` needs a timeout. Ctrl-C inside `Popen.wait` can leave the internal lock of

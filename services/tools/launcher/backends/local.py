@@ -69,10 +69,8 @@ class LocalBackend(Backend):
         return self._folder(node) / "node.log"
 
     def prepare(self) -> None:
-        processes = self.processes()
-        missing = [node for node in self.topology.nodes if not processes[node.id].is_running]
         peer_port = self.topology.peer_port
-        wanted = [(port, node) for node in missing for port in (node.client_port, peer_port(node))]
+        wanted = [(port, node) for node in self._not_running() for port in (node.client_port, peer_port(node))]
         check_ports(LOOPBACK, wanted, self.moving_advice)
 
     def node_environ(self, node: Node) -> dict[str, str]:
@@ -93,7 +91,7 @@ class LocalBackend(Backend):
             "MUFAKAT_NODE_ID": node.id,
             "MUFAKAT_GROUPS": ",".join(node.groups),
             "MUFAKAT_CLUSTER": _addresses(companions),
-            "MUFAKAT_SITE": self.topology.site(lambda other: f"{LOOPBACK}:{other.client_port}"),
+            "MUFAKAT_SITE": self.topology.site(self.member_address),
             "MUFAKAT_SITE_NODES": _addresses(each for each in self.topology.nodes if each not in companions),
             "MUFAKAT_DATA_DIR": str(self.data_dir(node)),
             "MUFAKAT_LOG_FILE": str(self.log_path(node)),
@@ -131,31 +129,27 @@ class LocalBackend(Backend):
             return not self.process_of(node).is_running
 
     def start_all(self) -> None:
-        processes = self.processes()
-        for node in self.topology.nodes:
-            if not processes[node.id].is_running:
-                self.start(node)
+        for node in self._not_running():
+            self.start(node)
+
+    def _not_running(self) -> list[Node]:
+        return [node for node in self.topology.nodes if not self.process_of(node).is_running]
 
     def start(self, node: Node) -> None:
         folder = self._folder(node)
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             # Lock the data directory now. The node inherits the lock, and keeps it even if this command is killed.
-            lock = _reserved(self.data_dir(node))
+            with contextlib.closing(_reserved(self.data_dir(node))) as lock:
+                ensure_stop_script(self._home)
+                environ = self.node_environ(node)
+                spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
         except DataDirectoryInUse as error:
             raise Conflict(
                 f"{node.id} is already running: {self.data_dir(node)} is locked by its process or by another command."
             ) from error
         except OSError as error:
             raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
-        try:
-            ensure_stop_script(self._home)
-            environ = self.node_environ(node)
-            spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
-        except OSError as error:
-            raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
-        finally:
-            lock.close()
 
     def processes(self) -> dict[str, NodeProcess]:
         return {node.id: self.process_of(node) for node in self.topology.nodes}
@@ -180,9 +174,6 @@ class LocalBackend(Backend):
             # A node that was started by hand has its log elsewhere.
             log = [] if node.data_dir else self.log_tail(node, SEARCHED_LINES)
         return process_exit(self.data_dir(node), probe_any_release(self.data_dir(node)), log)
-
-    def dismiss(self, node: Node) -> None:
-        self.stop(node)
 
     def member_address(self, node: Node) -> str:
         return f"{LOOPBACK}:{node.client_port}"
@@ -241,6 +232,8 @@ class LocalBackend(Backend):
         names = sorted(self._running()[0])
         if names:
             self.end_all()
+        for name in names:
+            echo(f"{name} was still running and was stopped.")
         return names
 
     def _running(self) -> tuple[dict[str, Process], list[str]]:
@@ -287,11 +280,8 @@ class LocalBackend(Backend):
         # Do nothing if the write fails or the node was restarted meanwhile. `status` then shows its real state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
             if (seen := probe_any_release(data_dir)).is_left_behind:
-                lock = _reserved(data_dir)
-                try:
+                with contextlib.closing(_reserved(data_dir)) as lock:
                     lock.leave(seen.started)
-                finally:
-                    lock.close()
 
     def log_tail(self, node: Node, lines: int) -> list[str]:
         return _tail(self.log_path(node), lines)
@@ -322,8 +312,7 @@ def _end(processes: Mapping[str, Process]) -> set[str]:
 
 def _note_killed(process: Process, reason: str) -> None:
     """Records why the process was killed. A process that gets SIGKILL cannot record the reason itself."""
-    if process.data_dir is not None:
-        save_run(process.data_dir, Run(started=process.started).ended(SIGNAL_CODE_BASE + signal.SIGKILL, reason))
+    save_run(process.data_dir, Run(started=process.started).ended(SIGNAL_CODE_BASE + signal.SIGKILL, reason))
 
 
 def _reserved(data_dir: Path) -> ProcessFile:

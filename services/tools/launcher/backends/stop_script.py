@@ -4,7 +4,6 @@ Users need it after uninstalling this package or deleting its virtualenv: the no
 """
 
 import contextlib
-from pathlib import Path
 
 from ..home import Home, write_file
 from .backend import STOP_GRACE_SECONDS
@@ -57,10 +56,7 @@ echo "No node is running in $PWD."
 
 def ensure_stop_script(home: Home) -> None:
     """Writes the script unless it is up to date. A full disk must not prevent a start, so errors are ignored."""
+    path = home.stop_script_path
     with contextlib.suppress(OSError):
-        if not _is_current(home.stop_script_path):
-            write_file(home.stop_script_path, SCRIPT, mode=0o700)
-
-
-def _is_current(path: Path) -> bool:
-    return path.exists() and path.read_bytes() == SCRIPT.encode()
+        if not path.exists() or path.read_bytes() != SCRIPT.encode():
+            write_file(path, SCRIPT, mode=0o700)

@@ -15,9 +15,6 @@ from ..errors import ClusterError, format_os_error
 #: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
 
-#: A symbolic link is followed if its name is in the set for its level: NODE, `data` or GROUP. None means any name.
-_FOLLOWED: tuple[frozenset[str] | None, ...] = (None, frozenset({"data"}), frozenset(GROUPS))
-
 
 def wipe_nodes(topology_folder: Path) -> None:
     """Deletes all data and log files of a topology's nodes."""
@@ -57,10 +54,8 @@ def _empty(folder: Path, depth: int, problems: list[str]) -> bool:
 
 
 def _is_followed(name: str, depth: int) -> bool:
-    if depth >= len(_FOLLOWED):
-        return False
-    names = _FOLLOWED[depth]
-    return names is None or name in names
+    """Returns True if a symbolic link takes the place of NODE, `data` or GROUP."""
+    return depth == 0 or (depth == 1 and name == "data") or (depth == 2 and name in GROUPS)
 
 
 def _remove(path: Path, remove: Callable[[Path], None], problems: list[str]) -> bool:

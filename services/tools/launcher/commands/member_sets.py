@@ -12,7 +12,7 @@ from mufakat_cli.cluster_view import ClusterView, NodeView
 from mufakat_cli.reports import latest_reports
 from mufakat_server.common.settings.parsers import join_address, parse_cluster
 
-from ..errors import ClusterError, UsageError
+from ..errors import ClusterError, UsageError, as_usage_error
 from ..inspection.waiting import SLOW_POLL_SECONDS, poll
 from ..node_client import NodeClient, fetch_statuses, first_response
 from ..printing import echo
@@ -24,10 +24,8 @@ READY_SECONDS_MAX = 10.0
 
 def set_members(lists: Sequence[str], environ: Mapping[str, str], *, is_forced: bool) -> None:
     """Makes each list of nodes the members of the groups that these nodes host."""
-    try:
+    with as_usage_error(ValueError):
         wanted = [parse_cluster(each) for each in lists]
-    except ValueError as error:
-        raise UsageError(f"{error}.") from error
     if not all(wanted):
         raise UsageError("A list of nodes is empty. Write it as node1=HOST:PORT,node2=HOST:PORT.")
     clients = [{id: clients_at(join_address(*at), environ)[0] for id, at in each.items()} for each in wanted]

@@ -12,8 +12,8 @@ from mufakat_server.common.settings.parsers import join_address, parse_node_id
 
 from ..access import LOOPBACK_HOSTS, address_of
 from ..backends.backend import Backend
-from ..errors import ClusterError, Conflict, UsageError
-from ..inspection.cluster_view import LocalNode, cluster_view_of
+from ..errors import ClusterError, Conflict, UsageError, as_usage_error
+from ..inspection.local_view import LocalNode, cluster_view_of
 from ..inspection.waiting import poll, wait_for_shutdown, wait_live, wait_votes
 from ..node_client import NodeClient, first_response, of_cluster
 from ..printing import echo, table
@@ -58,7 +58,8 @@ def list_members(context: LauncherContext, target: Target) -> str:
 
 def add_member(context: LauncherContext, target: Target, node_id: str, address: str) -> None:
     """Adds a server, which is a learner until it has caught up. Without an address, starts it on this host."""
-    _check_id(node_id)
+    with as_usage_error(ValueError):
+        parse_node_id(node_id)
     if address:
         identity = NodeClient(address_of(address)).fetch_identity()
         if not isinstance(identity, str) and identity[0] != node_id:
@@ -79,7 +80,8 @@ def add_member(context: LauncherContext, target: Target, node_id: str, address: 
 
 def remove_member(context: LauncherContext, target: Target, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
-    _check_id(node_id)
+    with as_usage_error(ValueError):
+        parse_node_id(node_id)
     # An earlier, interrupted command may have removed the member already. Then only its process must be stopped.
     if not target.remote and _stop_added(context, node_id):
         return
@@ -147,25 +149,13 @@ def _member_ids(backend: Backend, group: str, count: int) -> list[str]:
 
 def _free_id(backend: Backend, group: str) -> str:
     """Returns the first unused node id for the group, for example queue4 if it has queue1 to queue3."""
-    taken = {node.id for node in backend.topology.nodes}
     prefix = backend.topology.members(group)[0].id.rstrip("0123456789")
-    return next(name for number in itertools.count(1) if (name := f"{prefix}{number}") not in taken)
-
-
-def _check_id(node_id: str) -> None:
-    try:
-        parse_node_id(node_id)
-    except ValueError as error:
-        raise UsageError(f"{error}.") from error
-
-
-def _managed(backend: Backend, node_id: str) -> Node | None:
-    return next((node for node in backend.topology.nodes if node.id == node_id), None)
+    return next(name for number in itertools.count(1) if not backend.topology.find(name := f"{prefix}{number}"))
 
 
 def _check_hosts_group(context: LauncherContext, target: Target, node_id: str) -> None:
     """Raises UsageError if the node is managed by the launcher but does not host the requested group."""
-    known = _managed(context.require_backend(), node_id)
+    known = context.require_backend().topology.find(node_id)
     if known is not None and target.group is not None and target.group not in known.groups:
         groups = ", ".join(known.groups)
         raise UsageError(f"{node_id} hosts {groups}, not {target.group!r}. Add another node to that group.")
@@ -177,7 +167,7 @@ def _stop_added(context: LauncherContext, node_id: str) -> bool:
     with home.exclusive():
         cluster = home.require_cluster()
         backend = context.backend(cluster)
-        node = _managed(backend, node_id)
+        node = backend.topology.find(node_id)
         if node is None or node.data_dir or node_id not in backend.topology.added:
             return False
         member = cluster_view_of(backend).find(node_id)
@@ -192,11 +182,10 @@ def _stop_added(context: LauncherContext, node_id: str) -> bool:
 def _start_locally(context: LauncherContext, target: Target, node_id: str) -> str:
     """Starts a node with this id on this host, on the next free port. Returns its address."""
     home = context.home
-    home.require_cluster()
     with home.exclusive():
         cluster = context.settled(home.require_cluster())
         backend = context.backend(cluster)
-        node = _managed(backend, node_id)
+        node = backend.topology.find(node_id)
         if node is None:
             node = _new_node(backend, target.group, node_id)
             assert cluster.record is not None
@@ -246,7 +235,7 @@ def _adopt(context: LauncherContext, node_id: str) -> None:
     with context.home.exclusive():
         cluster = context.home.require_cluster()
         backend = context.backend(cluster)
-        if _managed(backend, node_id) is not None:
+        if backend.topology.find(node_id) is not None:
             return
         for _ in poll(LEARN_SECONDS_MAX):
             member = cluster_view_of(backend).find(node_id)

@@ -4,16 +4,18 @@ import os
 import sys
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import click
 
+from mufakat_cli.output import confirm
 from mufakat_cli.reports import GroupReport
 
 from ..backends.backend import Backend, NodeProcess
 from ..errors import ClusterError
 from ..home import DOWN, UP, Cluster, Home
-from ..inspection.cluster_view import LocalView, cluster_view_of
+from ..inspection.local_view import LocalView, cluster_view_of
 from ..inspection.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 from ..node_client import fetch_statuses
 from ..printing import echo
@@ -36,7 +38,7 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     _known_cluster(home)
     with home.exclusive():
         backend = context.backend(context.settled(_known_cluster(home)))
-        nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
+        nodes = backend.topology.select(node_ids)
         hanging = wait_for_shutdown(backend, nodes, timeout_seconds=context.timeout_seconds)
         faults = _faults(backend, [node for node in nodes if node not in hanging])
         missing = []
@@ -126,15 +128,11 @@ def _confirm_outage(view: LocalView, node_ids: Collection[str]) -> None:
     click.echo("\n".join(f"Warning: {each}" for each in warnings), err=True)
     if not _can_ask():
         return
-    try:
-        is_agreed = click.confirm("Continue?", err=True)
-    except click.Abort as abort:
-        # click raises `Abort` for both Ctrl-C and end of input.
-        if isinstance(abort.__context__, KeyboardInterrupt):
-            raise KeyboardInterrupt from None
-        is_agreed = False
-    if not is_agreed:
-        raise ClusterError("Nothing was changed. `--force` skips the confirmation.")
+    # The end of input counts as "no".
+    with suppress(click.Abort):
+        if confirm("Continue?"):
+            return
+    raise ClusterError("Nothing was changed. `--force` skips the confirmation.")
 
 
 def _can_ask() -> bool:
@@ -152,7 +150,7 @@ def _can_ask() -> bool:
 def freeze_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
     """Pauses nodes until `thaw_nodes`. `is_forced` is as in `stop_nodes`."""
     backend = context.require_backend()
-    nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
+    nodes = backend.topology.select(node_ids)
     if not is_forced:
         _confirm_outage(cluster_view_of(backend), node_ids)
     with context.home.exclusive():
@@ -171,7 +169,7 @@ def thaw_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     backend = context.require_backend()
     processes = backend.processes()
     frozen = [node_id for node_id, process in processes.items() if process.is_frozen]
-    nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids or frozen)]
+    nodes = backend.topology.select(node_ids or frozen)
     if not nodes:
         echo("No node is frozen.")
     # Take no file lock, because a command that holds it may be waiting for these nodes.
@@ -185,11 +183,10 @@ def thaw_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
 
 def _find_nodes(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
     """Returns the nodes with these ids, without duplicates. Asks the cluster about nodes that were added later."""
-    wanted = dict.fromkeys(node_ids)
     topology = backend.topology
-    if set(wanted) - {node.id for node in topology.nodes}:
+    if not all(map(topology.find, node_ids)):
         topology = topology.with_added(tuple(member.node for member in cluster_view_of(backend).nodes))
-    return [topology.node(node_id) for node_id in wanted]
+    return topology.select(node_ids)
 
 
 def _restart_hint(backend: Backend, node: Node) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from ..backends.backend import Backend
 from ..errors import ClusterError
-from ..inspection.cluster_view import LocalNode, LocalView, cluster_view_of
+from ..inspection.local_view import LocalNode, LocalView, cluster_view_of
 from ..inspection.waiting import ELECTION_SECONDS_MAX, poll, wait_live, wait_ready
 from ..node_client import SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import echo
@@ -24,7 +24,7 @@ def restart_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_force
     Stops at the first node that does not become ready. `is_forced` skips the check of the majorities.
     """
     backend = context.require_backend()
-    left = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)] or _all_members(backend)
+    left = backend.topology.select(node_ids) or _all_members(backend)
     done: list[Node] = []
     try:
         while left:
@@ -54,7 +54,7 @@ def _restart_next(context: LauncherContext, left: Sequence[Node], done_count: in
     with home.exclusive():
         backend = context.backend(context.settled(home.require_cluster()))
         backend.check_restart()
-        members = _choose(backend, [backend.topology.node(node.id) for node in left], is_forced=is_forced)
+        members = _choose(backend, backend.topology.select(node.id for node in left), is_forced=is_forced)
         nodes = [member.node for member in members]
         roles = ", ".join(f"{member.id} ({_role(member)})" for member in members)
         echo(f"[{done_count + len(nodes)}/{done_count + len(left)}] Restarting {roles}.")

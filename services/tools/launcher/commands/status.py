@@ -14,7 +14,7 @@ from mufakat_server.services.base.version import VERSION
 
 from ..access import access
 from ..backends.backend import Backend
-from ..inspection.cluster_view import LocalNode, LocalView
+from ..inspection.local_view import LocalNode, LocalView
 from ..logs.exits import Exit
 from ..printing import table
 
@@ -83,14 +83,13 @@ def status_text(backend: Backend, view: LocalView) -> str:
 
 
 def _headline(backend: Backend, view: LocalView) -> str:
-    record = backend.cluster.record
     versions = {*_versions(view).values()}
     version = f", version {versions.pop()}" if len(versions) == 1 else ""
     authentication = _authentication(backend, view)
     unfinished = "; its last `up` did not finish" if backend.cluster.state == "starting" else ""
     named = backend.cluster.id or "without an id"
     return (
-        f"{record and record.topology} topology, {backend.mode} mode, cluster {named}{version}, "
+        f"{backend.topology.name} topology, {backend.mode} mode, cluster {named}{version}, "
         f"authentication {authentication}{unfinished}"
     )
 

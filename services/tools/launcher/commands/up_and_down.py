@@ -20,7 +20,7 @@ from ..backends.local import SERVE_COMMAND, LocalBackend
 from ..backends.wiping import holds_anything, wipe_nodes
 from ..errors import ClusterError, Conflict
 from ..home import DOWN, STARTING, UP, Cluster, Home, Record, new_cluster
-from ..inspection.cluster_view import cluster_view_of
+from ..inspection.local_view import cluster_view_of
 from ..inspection.waiting import wait_for_shutdown, wait_ready
 from ..printing import echo
 from ..redis_ports import redis_port, with_free_redis_ports
@@ -185,8 +185,7 @@ def _prepared(context: LauncherContext, cluster: Cluster, options: UpOptions, mo
     record = options.record(cluster.record, mode, stored=context.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING, has_volumes=cluster.has_volumes or mode == "docker")
     backend = context.backend(wanted)
-    for name in backend.end_leftovers():
-        echo(f"{name} was still running and was stopped.")
+    backend.end_leftovers()
     if mode != "local":
         end_unknown(context.home, context.environ)
     try:
@@ -354,10 +353,7 @@ def _down_unrecorded(context: LauncherContext, *, wipe: bool, is_known: bool) ->
 def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
     """Stops every node that runs on a data directory in this home, and returns their names."""
     cluster = replace(new_cluster(), record=Record("local", next(iter(TOPOLOGIES))))
-    ended = LocalBackend(home, cluster, environ=environ).end_leftovers()
-    for name in ended:
-        echo(f"{name} was still running and was stopped.")
-    return ended
+    return LocalBackend(home, cluster, environ=environ).end_leftovers()
 
 
 def _forget(home: Home, cluster: Cluster, backend: Backend) -> None:

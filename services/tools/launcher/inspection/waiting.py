@@ -17,7 +17,7 @@ from ..logs.view import LogLine, LogView
 from ..node_client import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
 from ..printing import ProgressLine
 from ..topology import Node
-from .cluster_view import LocalNode, LocalView, cluster_view_of
+from .local_view import LocalNode, LocalView, cluster_view_of
 
 Found = TypeVar("Found", bound=Sized)
 #: The reasons why a command still waits, by node id and group. The group "" stands for the whole node.
@@ -91,13 +91,17 @@ class StartupProgress:
     def __init__(self) -> None:
         self._best: dict[tuple[str, str, str], int] = {}
 
-    def advance(self, node_id: str, group: str, reason: str, snapshot_index: int = 0) -> bool:
-        """Records a reason. Returns True if the node has reached a new step, or got further in a step than before."""
-        step, result = _measure(reason, snapshot_index)
-        if result <= self._best.get((node_id, group, step), -inf):
-            return False
-        self._best[node_id, group, step] = result
-        return True
+    def advance(self, member: LocalNode, reasons: dict[str, str]) -> bool:
+        """Records the reasons. Returns True if the node has reached a new step or the goal in one of its groups, or
+        got further in a step than before."""
+        has_advanced = False
+        for group in ("", *member.node.groups):
+            state = member.report_of(group)
+            step, result = _measure(reasons.get(group, ""), state.snapshot_index if state else 0)
+            if result > self._best.get((member.id, group, step), -inf):
+                self._best[member.id, group, step] = result
+                has_advanced = True
+        return has_advanced
 
 
 def _measure(reason: str, snapshot_index: int) -> tuple[str, int]:
@@ -147,7 +151,7 @@ def _wait(
                 check_running(backend, ended)
             if waited > REPORT_SECONDS:
                 waiting |= {each.id: {"": why} for each in silent if (why := _reading(backend, each.node))}
-            if sum(_advances(progress, each, waiting.get(each.id, {})) for each in view.nodes):
+            if sum(progress.advance(each, waiting.get(each.id, {})) for each in view.nodes):
                 advanced = waited
             if waited >= (timeout_seconds or advanced + stuck_seconds):
                 raise ClusterError(_describe_timeout(goal, waiting, waited, waited - advanced))
@@ -162,15 +166,6 @@ def _reading(backend: Backend, node: Node) -> str:
     with contextlib.suppress(ClusterError, OSError):
         return parse_reading("".join(backend.log_tail(node, 1)))
     return ""
-
-
-def _advances(progress: StartupProgress, member: LocalNode, reasons: dict[str, str]) -> int:
-    """Returns the number of the node's groups that have made progress. Reaching the goal counts, too."""
-    snapshots = {group: each.snapshot_index for group, each in member.report.groups.items()} if member.report else {}
-    return sum(
-        progress.advance(member.id, group, reasons.get(group, ""), snapshots.get(group, 0))
-        for group in ("", *member.node.groups)
-    )
 
 
 def _summary(waiting: Reasons) -> str:

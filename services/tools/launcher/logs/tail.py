@@ -5,6 +5,7 @@ two reads.
 """
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -26,10 +27,7 @@ class LogTail:
 
     def last_lines(self, count: int) -> list[str]:
         """Returns the last `count` complete lines, including the rotated file's. Call before `new_lines`."""
-        lines: list[str] = []
-        if self._open():
-            assert self._file is not None
-            lines = self._split(_end_of(self._file, count))
+        lines = self._split(_end_of(file, count)) if (file := self._open()) else []
         if len(lines) < count:
             lines = [*_lines_of_older(self._path, count - len(lines)), *lines]
         return lines[-count:] if count else []
@@ -41,13 +39,12 @@ class LogTail:
 
     def new_lines(self) -> list[str]:
         """Returns the complete lines that were added since the last call."""
-        if not self._open():
+        if (file := self._open()) is None:
             return []
-        assert self._file is not None
-        lines = self._read_on(self._file)
-        if self._was_replaced(self._file):
+        lines = self._read_on(file)
+        if self._was_replaced(file):
             # The log was rotated. Read the old file again, because it may have grown since the read above.
-            lines += [*self._read_on(self._file), *self.rest()]
+            lines += [*self._read_on(file), *self.rest()]
             self.close()
             lines += self.new_lines()
         return lines
@@ -57,13 +54,11 @@ class LogTail:
             self._file.close()
             self._file = None
 
-    def _open(self) -> bool:
+    def _open(self) -> BinaryIO | None:
         if self._file is None:
-            try:
+            with suppress(FileNotFoundError):
                 self._file = open(self._path, "rb")  # noqa: SIM115 - it stays open until `close`
-            except FileNotFoundError:
-                return False
-        return True
+        return self._file
 
     def _read_on(self, file: BinaryIO) -> list[str]:
         """Returns the complete lines after the current file position."""

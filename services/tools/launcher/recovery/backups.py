@@ -221,18 +221,14 @@ def back_up_disk(root: Path, group: str, file: Path | BinaryIO, *, node: str = "
 
     if isinstance(file, Path):
         check_target(file)
-        _check_apart(file, root)
+        if file.absolute().parent.resolve().is_relative_to(root.resolve()):
+            raise UsageError(f"{file} is inside {root}, which must not be changed. Choose a FILE outside it.")
     node = checked_id(node)
     with reading_under(root):
         folders = group_folders(root, group)
     with ExitStack() as stack:
         groups = {name: stack.enter_context(closing(pieces(name, folder))) for name, folder in folders.items()}
         return _write(file, groups, is_archive=len(groups) > 1)
-
-
-def _check_apart(file: Path, root: Path) -> None:
-    if file.absolute().parent.resolve().is_relative_to(root.resolve()):
-        raise UsageError(f"{file} is inside {root}, which must not be changed. Choose a FILE outside it.")
 
 
 def _pieces(disk: "Disk", node: str) -> Generator[bytes, None, None]:

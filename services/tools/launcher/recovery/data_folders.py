@@ -12,7 +12,7 @@ from mufakat_server.common.settings.parsers import GROUPS, parse_node_id
 from mufakat_server.raft.storage import DataDirectoryInUse, StorageError
 from mufakat_server.raft.storage.dump import Found, data_directories
 
-from ..errors import ClusterError, Conflict, UsageError, unreadable
+from ..errors import ClusterError, Conflict, UsageError, as_usage_error, unreadable
 
 
 def quoted(paths: Iterable[Path]) -> str:
@@ -81,7 +81,5 @@ def _group_of(folder: Path, group: str) -> str:
 
 def checked_id(node: str) -> str:
     """Validates the value of `--id`, which may be empty."""
-    try:
+    with as_usage_error(ValueError, "--id: "):
         return parse_node_id(node) if node else ""
-    except ValueError as error:
-        raise UsageError(f"--id: {error}.") from error

@@ -21,7 +21,7 @@ from mufakat_server.raft.storage.side_directories import RECOVERING_SUFFIX
 from mufakat_server.services.server.process_file import PROCESS_NAME
 from mufakat_server.services.tools.offline.disks import Disk, load_disk, recorded_node
 from mufakat_server.services.tools.offline.payloads import damage_in, payloads_of
-from mufakat_server.services.tools.offline.recovery import carry_out, finish_recovery, is_alone, plan_recovery
+from mufakat_server.services.tools.offline.recovery import carry_out, finish_recovery, plan_recovery
 
 from ..errors import ClusterError, UsageError, reason
 from ..printing import echo, showing
@@ -137,7 +137,7 @@ def _print_summary(found: GroupDisk) -> bool:
         f"last written {written}; voters {', '.join(meta.configuration.voters) or 'not known'}{learners}; group "
         f"identity {described_life(meta.configuration.life)}."
     )
-    if is_alone(disk, found.node):
+    if meta.configuration.members == (found.node,):
         echo(f"{disk.group}: {found.node} is already its only member. No recovery is needed.")
         return False
     with showing(f"Checking the payloads of {disk.group}") as progress:

@@ -19,7 +19,7 @@ from mufakat_server.services.queue import GROUP as QUEUE_GROUP
 from ..backends.backend import Backend
 from ..commands.up_and_down import LauncherContext
 from ..errors import ClusterError
-from ..inspection.cluster_view import cluster_view_of
+from ..inspection.local_view import cluster_view_of
 from ..inspection.waiting import (
     COPY_STUCK_SECONDS_MAX,
     find_during_election,

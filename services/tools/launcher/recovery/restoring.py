@@ -28,7 +28,7 @@ from mufakat_server.services.tools.offline.restore import (
     write_group,
 )
 
-from ..errors import ClusterError, Conflict, UsageError, reason
+from ..errors import ClusterError, Conflict, UsageError, as_usage_error, reason
 from ..home import Home
 from ..printing import echo, showing
 from ..restore_journal import Restoring, read_journal, remove_journal, remove_temporary_folders, write_journal
@@ -74,7 +74,7 @@ def _needs_restore(home: Home, topology: Topology, backup: Backup, pending: Rest
 
 def _restore_group(home: Home, topology: Topology, backup: Backup) -> None:
     topology_name, name, pending = topology.name, backup.head.group, read_journal(home.root)
-    if pending and not pending.is_of(group=name, topology=topology_name, checksum=backup.checksum):
+    if pending and (pending.group, pending.topology, pending.checksum) != (name, topology_name, backup.checksum):
         raise Conflict(f"Another restore has to be finished first. {pending}")
     members = topology.members(name)
     folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
@@ -189,10 +189,8 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", na
         life: the group identity that the restore on the first node printed.
         name: the group, if the file has several.
     """
-    try:
+    with as_usage_error(ValueError, "--cluster: "):
         voters = sorted(parse_cluster(cluster))
-    except ValueError as error:
-        raise UsageError(f"--cluster: {error}.") from error
     backup, *others = verified(file, name)
     if others:
         raise UsageError(

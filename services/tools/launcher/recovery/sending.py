@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from mufakat_cli.output import in_bytes
@@ -136,7 +135,13 @@ def _send(restore: GroupRestore) -> None:
 
 def _steps(restore: GroupRestore, node: Reached, size: int) -> Iterator[int]:
     """Sends one request per step, and yields the number of bytes that the node has."""
-    ask = partial(_ask, node)
+
+    def ask(path: str, body: Any) -> dict[str, Any]:
+        try:
+            return node.client.ask(path, body)
+        except ClusterError as error:
+            raise ClusterError(f"Nothing was restored. {node.report.id}: {error}") from error
+
     state = ask("/admin/restore", {**restore.named, "size": size})
     while not state["prepared"]:
         yield state["received"]
@@ -147,30 +152,21 @@ def _steps(restore: GroupRestore, node: Reached, size: int) -> Iterator[int]:
         state = ask("/admin/restore/part", body)
 
 
-def _ask(node: Reached, path: str, body: Any) -> dict[str, Any]:
-    try:
-        return node.client.ask(path, body)
-    except ClusterError as error:
-        raise ClusterError(f"Nothing was restored. {node.report.id}: {error}") from error
-
-
 def _finish(restores: Sequence[GroupRestore]) -> None:
     """Restarts each node once, for all its groups."""
-    by_node: dict[str, list[GroupRestore]] = defaultdict(list)
-    nodes = {}
+    by_node: dict[NodeClient, list[GroupRestore]] = defaultdict(list)
     for restore in restores:
         for node in restore.nodes:
             if restore.backup.head.group in node.report.empty:
-                nodes[node.report.id] = node
-                by_node[node.report.id].append(restore)
+                by_node[node.client].append(restore)
 
-    def finish(id: str) -> None:
+    def finish(client: NodeClient) -> None:
         # If a majority starts with the backup, another node joins without it. `_wait_ready` reports other cases.
         with suppress(ClusterError):
-            nodes[id].client.ask("/admin/restore/finish", {"restores": [each.named for each in by_node[id]]})
+            client.ask("/admin/restore/finish", {"restores": [each.named for each in by_node[client]]})
 
-    with ThreadPoolExecutor(max_workers=len(nodes) or 1) as pool:
-        list(pool.map(finish, nodes))
+    with ThreadPoolExecutor(max_workers=len(by_node) or 1) as pool:
+        list(pool.map(finish, by_node))
 
 
 def _wait_ready(restore: GroupRestore, seconds_max: float) -> None:

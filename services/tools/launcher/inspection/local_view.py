@@ -15,7 +15,7 @@ from mufakat_server.services.server.process_file import probe_any_release
 from ..access import LOOPBACK_HOSTS
 from ..backends.backend import Backend, NodeProcess
 from ..node_client import PROBE_TIMEOUT_SECONDS, fetch_statuses
-from ..topology import Node
+from ..topology import Node, Topology
 
 
 @dataclass(frozen=True)
@@ -62,10 +62,11 @@ def cluster_view_of(
         node.id: "is frozen" if processes[node.id].is_frozen else "is not running" for node in nodes
     }
     reports.update(fetch_statuses(asked))
-    views = latest_reports(report for report in reports.values() if not isinstance(report, str))
-    unmanaged = _unmanaged_members(views, reports, {node.id for node in backend.topology.nodes})
+    responses = [report for report in reports.values() if not isinstance(report, str)]
+    views = latest_reports(responses)
+    unmanaged = _unmanaged_members(views, responses, backend.topology)
     reports.update(fetch_statuses({node.id: backend.client(node, timeout_seconds) for node in unmanaged}))
-    unmanaged = tuple(_located(node, reports[node.id]) for node in unmanaged)
+    unmanaged = [_located(node, reports[node.id]) for node in unmanaged]
     groups = backend.topology.groups()
     processes.update((node.id, backend.process_of(node)) for node in unmanaged)
     return ClusterView(
@@ -76,18 +77,13 @@ def cluster_view_of(
     )
 
 
-def _unmanaged_members(
-    views: dict[str, GroupReport], reports: dict[str, NodeReport | str], managed: set[str]
-) -> tuple[Node, ...]:
+def _unmanaged_members(views: dict[str, GroupReport], reports: list[NodeReport], managed: Topology) -> list[Node]:
     """Returns the members that this launcher does not manage."""
-    addresses: dict[str, str] = {}
-    for report in reports.values():
-        if not isinstance(report, str):
-            addresses.update({node_id: address for node_id, address in report.addresses.items() if address})
+    addresses = {node_id: address for each in reports for node_id, address in each.addresses.items() if address}
     found: dict[str, list[str]] = {}
     for group, view in views.items():
         for node_id in (*view.voters, *view.learners):
-            if node_id not in managed:
+            if not managed.find(node_id):
                 found.setdefault(node_id, []).append(group)
     nodes = []
     for node_id, groups in sorted(found.items()):
@@ -96,7 +92,7 @@ def _unmanaged_members(
         except ValueError:
             host, port = "", 0
         nodes.append(Node(node_id, tuple(groups), port, host))
-    return tuple(nodes)
+    return nodes
 
 
 def _located(node: Node, report: NodeReport | str) -> Node:
