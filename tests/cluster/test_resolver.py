@@ -38,7 +38,7 @@ def test_client_command_prefers_the_variable_and_says_so(home, variable):
 
     assert done.stdout == f"http://{OTHER}\n"
     assert done.stderr == (
-        f"Note: this command uses the cluster of MUFAKAT_NODES, not the local cluster in {home.root}.\n"
+        f"Note: this command uses the nodes in MUFAKAT_NODES, although a local cluster is up in {home.root}.\n"
     )
 
 
@@ -47,7 +47,7 @@ def test_client_command_prefers_the_variable_and_says_so(home, variable):
 def test_admin_command_prefers_the_local_cluster_and_says_so(home, capsys, nodes, restores):
     assert remote_of(home, {"MUFAKAT_NODES": nodes}, restores=restores) == []
 
-    note = f"Note: this command uses the local cluster in {home.root}, not the cluster of MUFAKAT_NODES.\n"
+    note = f"Note: this command uses the local cluster in {home.root}, and ignores MUFAKAT_NODES.\n"
     assert capsys.readouterr() == ("", note)
 
 

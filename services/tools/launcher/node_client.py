@@ -1,7 +1,8 @@
 """The launcher's client for one node, which may belong to the cluster of `mufakat up` or to any other.
 
 A cluster that was started from another folder may listen on the same ports as the local one. So a client from
-`Backend.client` checks the node id and the cluster id before the node receives a token or a command.
+`Backend.client` checks the node id and the cluster id in `fetch_status` and `ask`, before it sends a token. Other
+requests may go only to a node that has just passed this check.
 """
 
 from collections.abc import Callable, Mapping, Sequence

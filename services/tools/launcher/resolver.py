@@ -51,7 +51,7 @@ def remote_of(home: Home, environ: Mapping[str, str], given: str = "", *, restor
 
 
 def note_choice(home: Home, environ: Mapping[str, str], *, is_local: bool) -> None:
-    """Says on standard error which cluster a command uses, if MUFAKAT_NODES names another than the local one."""
+    """Says on standard error which cluster a command uses, unless MUFAKAT_NODES lists only local nodes."""
     texts = environ.get("MUFAKAT_NODES", "").replace(",", " ").split()
     # A local cluster that cannot be read must not stop a command for another one.
     with suppress(ClusterError, OSError):
@@ -59,9 +59,10 @@ def note_choice(home: Home, environ: Mapping[str, str], *, is_local: bool) -> No
             return
         ports = {node.client_port for node in local.nodes().nodes}
         if not all(is_loopback(host) and port in ports for host, port in map(authority_of, texts)):
-            here, there = f"the local cluster in {home.root}", "the cluster of MUFAKAT_NODES"
-            used, other = (here, there) if is_local else (there, here)
-            click.echo(f"Note: this command uses {used}, not {other}.", err=True)
+            # An address may be an alias of a local node, so the note does not claim that the clusters differ.
+            here = f"the local cluster in {home.root}, and ignores MUFAKAT_NODES"
+            there = f"the nodes in MUFAKAT_NODES, although a local cluster is up in {home.root}"
+            click.echo(f"Note: this command uses {here if is_local else there}.", err=True)
 
 
 def authority_of(url: str) -> Address:
