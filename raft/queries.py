@@ -20,7 +20,7 @@ BEACONS_SINCE = 9
 
 
 class Queries:
-    """Implements `raft.replica.Peers`, and passes the queries of peers to the service."""
+    """Implements `raft.replica.ServicePeers`, and passes the queries of peers to the service."""
 
     def __init__(
         self, node: NodeView, transport: Transport, versions: Versions, send: Callable[[Beacon], bool]

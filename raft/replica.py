@@ -42,7 +42,7 @@ class RequestTimeouts(Protocol):
         """Returns the elapsed time without pauses. Omit `now_ms` outside a turn, because only turns notice pauses."""
 
 
-class Peers(Protocol):
+class ServicePeers(Protocol):
     """Reaches the same service on other nodes, without the log. Safety must not depend on it (`raft.queries`)."""
 
     def is_connected(self, peer: NodeId) -> bool: ...
@@ -87,7 +87,7 @@ class LeaderLog(Protocol):
 
     def has_applied_opening(self) -> bool: ...
 
-    def open(self, command: bytes | None) -> None:
+    def append_and_open(self, command: bytes | None) -> None:
         """Appends `command`, and opens the term if it is not open yet. Wakes the replica."""
 
     def append(self, command: bytes, asker: NodeId) -> Index:
@@ -125,12 +125,12 @@ class RaftReplica(Protocol[StateMachineT]):
     @property
     def deadlines(self) -> RequestTimeouts: ...
     @property
-    def peers(self) -> Peers: ...
+    def peers(self) -> ServicePeers: ...
     @property
     def leader_log(self) -> LeaderLog: ...
 
     def status(self) -> NodeStatus:
-        """Returns a copy of the figures for operators. It is too slow for each request."""
+        """Returns a copy of the figures for operators. Keep it out of hot paths."""
 
     # Writing
 

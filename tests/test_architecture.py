@@ -427,17 +427,23 @@ def members_of(*defining: str) -> set[str]:
 
 
 def test_services_use_only_the_interface_of_a_replica():
-    """mypy checks this wherever it knows the type. This test also sees a replica that has the type `Any`."""
+    """mypy checks this wherever it knows the type. This test goes by names, so it also covers the type `Any`."""
     hidden = members_of("raft.node", "raft.driver") - members_of("raft.replica")
-    replica = re.compile(r"(node|replica|nodes\[.*\]|node\(\)|replica_of\(.*\)|deadlines)$")
+    replica = re.compile(r"(node|replica|nodes\[.*\]|node\(\)|replica_of\(.*\)|raft|deadlines)$")
+    parts = {"core", "applier", "pulse", "snapshotter"}
 
     wrong = [
         f"{module}:{node.lineno}"
         for module, node in walk(USERS_OF_REPLICAS)
-        if isinstance(node, ast.Attribute) and node.attr in hidden and replica.search(ast.unparse(node.value))
-    ]
+        if isinstance(node, ast.Attribute) and (
+            node.attr in parts
+            or (node.attr in hidden and replica.search(ast.unparse(node.value)))
+            or (node.attr == "admins" and not within(module, *OPERATORS))
+            or (node.attr == "_node" and ast.unparse(node.value) != "self")
+        )
+    ]  # fmt: skip
 
-    assert {"core", "applier", "pulse", "proposals", "snapshotter"} <= hidden
+    assert parts <= hidden
     assert wrong == []
 
 

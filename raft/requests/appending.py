@@ -33,7 +33,7 @@ class Appender:
     def has_applied_opening(self) -> bool:
         return self._core.applied_index >= self._core.opening_index
 
-    def open(self, command: bytes | None) -> None:
+    def append_and_open(self, command: bytes | None) -> None:
         if self._core.opening_index == NOT_OPEN:
             self._core.open_term(command)
         elif command is not None:

@@ -33,8 +33,8 @@ class Deadlines:
     def __init__(
         self, core: RaftCore, clock_ms: Callable[[], int], has_majority: Callable[[], bool], wake: Callable[[], None]
     ) -> None:
-        self.core = core
-        self.clock_ms = clock_ms
+        self._core = core
+        self.clock_ms, self.cluster_time_ms = clock_ms, core.estimated_time_ms
         self.wake = wake
         self._has_majority = has_majority
         #: The longest time to which a step is extended. 0 turns extensions off.
@@ -46,7 +46,7 @@ class Deadlines:
         if not deadline_ms or not self.limit_ms:
             return None
         now_ms = self.clock_ms()
-        wait_ends_ms = self.core.estimated_time_ms(now_ms) + wait_ms if wait_ms else 0
+        wait_ends_ms = self.cluster_time_ms(now_ms) + wait_ms if wait_ms else 0
         return Extension(self, now_ms + wait_ms, min(deadline_ms, now_ms + wait_ms + self.limit_ms), wait_ends_ms)
 
     def admission(self, deadline_ms: int) -> "Extension | None":
@@ -59,15 +59,15 @@ class Deadlines:
         return now_ms - since_ms >= timeout_ms and self.has_timed_out(since_ms, timeout_ms, now_ms)
 
     def has_timed_out(self, since_ms: int, timeout_ms: int, now_ms: int) -> bool:
-        timeouts = self.core.timeouts
+        timeouts = self._core.timeouts
         awake_ms = timeouts.awake_ms(since_ms, now_ms)
         return awake_ms >= timeout_ms and (awake_ms >= timeout_ms * timeouts.factor or not self._has_majority())
 
     def stretched_ms(self, timeout_ms: int) -> int:
-        return round(self.core.timeouts.factor * timeout_ms)
+        return round(self._core.timeouts.factor * timeout_ms)
 
     def awake_ms(self, since_ms: int, now_ms: int | None = None) -> int:
-        return self.core.timeouts.awake_ms(since_ms, self.core.now_ms if now_ms is None else now_ms)
+        return self._core.timeouts.awake_ms(since_ms, self._core.now_ms if now_ms is None else now_ms)
 
 
 class Extension(Struct):
@@ -87,7 +87,7 @@ class Extension(Struct):
         if now_ms >= self.until_ms:
             return False
         # Cluster time omits long pauses of the leader, so a `wait` can end later than this node's clock says.
-        if self.wait_ends_ms and self.deadlines.core.estimated_time_ms(now_ms) < self.wait_ends_ms + timeout_ms:
+        if self.wait_ends_ms and self.deadlines.cluster_time_ms(now_ms) < self.wait_ends_ms + timeout_ms:
             return True
         return not self.deadlines.is_stuck(max(self.since_ms, self.appended_ms), timeout_ms, now_ms)
 

@@ -15,7 +15,7 @@ from mufakat_server.raft.core.types import Configuration, Role, SnapshotMeta
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError
 from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
 from mufakat_server.raft.pulse import Pulse
-from mufakat_server.raft.replica import LeaderLog, Peers, RaftReplica, RequestTimeouts
+from mufakat_server.raft.replica import LeaderLog, RaftReplica, RequestTimeouts, ServicePeers
 from mufakat_server.raft.reporting.status import NodeStatus
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.node.context import NodeContext
@@ -92,7 +92,7 @@ class SharedLog(LeaderLog):
 
     has_applied_opening = is_open
 
-    def open(self, command):
+    def append_and_open(self, command):
         if command is not None:
             self.commit(command)
 
@@ -138,7 +138,7 @@ class NoTimeouts(RequestTimeouts):
         return 0
 
 
-class LocalPeers(Peers):
+class LocalPeers(ServicePeers):
     """Delivers the messages of requests, and drops the periodic beacons."""
 
     def __init__(self, node_id: str, log: SharedLog) -> None:

@@ -4,10 +4,10 @@ from inspect import isfunction, signature
 
 import pytest
 
-from mufakat_server.raft.replica import LeaderLog, Peers, RaftReplica, RequestTimeouts
+from mufakat_server.raft.replica import LeaderLog, RaftReplica, RequestTimeouts, ServicePeers
 from tests.services.cluster import Replica, SharedLog
 
-PARTS = {RaftReplica: "", LeaderLog: "leader_log", Peers: "peers", RequestTimeouts: "deadlines"}
+PARTS = {RaftReplica: "", LeaderLog: "leader_log", ServicePeers: "peers", RequestTimeouts: "deadlines"}
 
 
 @pytest.mark.parametrize("interface", PARTS)

@@ -63,9 +63,9 @@ def propose(
 
 
 def append_as_leader(node: "RaftReplica[Any]", command: Command) -> None:
-    """See `LeaderLog.open`."""
+    """See `LeaderLog.append_and_open`."""
     assert since(command) <= node.machine.version
-    node.leader_log.open(encode_command(command))
+    node.leader_log.append_and_open(encode_command(command))
 
 
 def append_encoded(node: "RaftReplica[Any]", data: bytes, version: int, asker: str) -> int:

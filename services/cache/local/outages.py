@@ -133,7 +133,7 @@ class Outages:
         time_ms = node.cluster_time_ms()
         own = self._clocks().shifted(-time_ms)
         if not self._logged:
-            node.leader_log.open(None)
+            node.leader_log.append_and_open(None)
         elif self._is_after_election(node.id, own):
             # The logged offsets of this node may be too high. Lowering all offsets would lengthen the next outage.
             self._append(0, max(0, self._lost_ms(node.id, own)), {node.id: Reading(own, own)})

@@ -86,6 +86,7 @@ async def send_message_batch(call: SqsCall, params: shapes.SendMessageBatch) -> 
 
 async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]) -> list[SentFields]:
     command = EnqueueBatch(*rows_of([each.message for each in prepared]), begins=False)
+    # The headers are at least `{}`, so `rows_of` keeps `more`, which stored fingerprints include.
     fingerprint = EnqueueBatch(*rows_of([each.fingerprint for each in prepared]))
     batch = cast(EnqueueBatchResult, await send(call, command, [None] * len(prepared), fingerprint))
     check_queue_result(batch)

@@ -31,7 +31,7 @@ REPEAT_MS_MAX = 86_400_000
 POLL_S = 0.5
 
 
-def with_dates(command: Send, dates: Sequence[Moment | None], now_ms: int, version: int) -> tuple[Send, Send]:
+def dated_commands(command: Send, dates: Sequence[Moment | None], now_ms: int, version: int) -> tuple[Send, Send]:
     """Takes a command in which each date is a delay from now. Returns the command to propose, and the command that
     identifies a retry. The latter has dates in place of the delays, because these differ on each attempt."""
     proposed, asked = messages_of(command), messages_of(command)

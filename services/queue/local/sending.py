@@ -18,7 +18,7 @@ from ..replicated.machine import QueueMachine
 from ..replicated.results import SendResult
 from ..replicated.store import QueueStore
 from .consuming import store_of
-from .dates import with_dates, with_warning
+from .dates import dated_commands, with_warning
 from .disk_guard import DiskGuard
 
 #: The search for the largest queue visits all queues, so its result is reused for this long.
@@ -33,7 +33,7 @@ async def send(
     context, node, has_dates = call.context, call.node(), any(dates)
     if has_dates:
         now_ms = context.environment.wall_ms()
-        command, asked = with_dates(command, dates, now_ms, node.machine.version)
+        command, asked = dated_commands(command, dates, now_ms, node.machine.version)
     if context.parts[DiskGuard].reports:
         await _check_disks(call, command, asked or command)
     result: SendResult = await call.replicate_at(node, command, asked)

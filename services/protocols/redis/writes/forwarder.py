@@ -126,7 +126,7 @@ class Forwarder:
         if self._term != term and node.has_applied_term():
             self._follow_term(now_ms)
         if self._term == term and (self._queued or self._withdrawn):
-            self._send(node.leader, now_ms)
+            self._send(node.leader)
         if self._link is not None:
             self._link.flush(now_ms)
         if self._queued or self._sent or self._applied:
@@ -155,7 +155,7 @@ class Forwarder:
         self._stalls.ask()
         self._term, self._link, self._withdrawn = self._node.term, None, []
 
-    def _send(self, leader: str, now_ms: int) -> None:
+    def _send(self, leader: str) -> None:
         node = self._node
         if leader == NO_NODE or (leader != node.id and not node.peers.is_connected(leader)):
             return
@@ -169,7 +169,7 @@ class Forwarder:
         self._queued, self._withdrawn, self._stalls.leader = deque(), [], leader
         if leader == node.id:
             self._receiver.accept(leader, message)
-            self._receiver.on_turn(now_ms)
+            self._receiver.on_turn()
             return
         if self._link is None:
             self._link = Uplink(self._context.new_waiter_id(), self._term, partial(self._send_frame, leader))

@@ -65,9 +65,9 @@ class Receiver:
         # The keys of an earlier leader's large commit must be reserved before the first command.
         if self._node.machine.inner.store.large is not None:
             self._node.add_turn_hook(self.on_turn)
-            self.on_turn(self._node.now_ms())
+            self.on_turn()
 
-    def on_turn(self, now_ms: int) -> None:
+    def on_turn(self, _now_ms: int = 0) -> None:
         node = self._node
         if not self._leads():
             node.remove_turn_hook(self.on_turn)
