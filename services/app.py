@@ -221,14 +221,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses them.
     await _save_cluster_id(context)
     app[NODES], context.nodes, context.admins = nodes, nodes, admins
-    prometheus.watch_host(context)
-    prometheus.watch_pauses(context)
-    prometheus.watch_nodes(context.metrics, nodes)
-    prometheus.watch_idempotency(context.metrics, nodes)
-    watch_limits(context)
-    await watch_backups(context)
-    watch_versions(context.metrics, nodes)
-    context.metrics.watch(RequestMetrics(context.metrics, OPERATIONS).scrape)
+    await _register_metrics(context)
     listener = await _listen_to_peers(app, nodes, peers)
     for node in nodes.values():
         log_versions(node)
@@ -269,6 +262,17 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     await peers.close()
     await admission_client.close()
     await listener.cleanup()
+
+
+async def _register_metrics(context: NodeContext) -> None:
+    prometheus.watch_host(context)
+    prometheus.watch_pauses(context)
+    prometheus.watch_nodes(context.metrics, context.nodes)
+    prometheus.watch_idempotency(context.metrics, context.nodes)
+    watch_limits(context)
+    await watch_backups(context)
+    watch_versions(context.metrics, context.nodes)
+    context.metrics.watch(RequestMetrics(context.metrics, OPERATIONS).scrape)
 
 
 async def _redis_port(app: web.Application) -> AsyncIterator[None]:

@@ -50,7 +50,7 @@ class Deadlines:
         return Extension(self, now_ms + wait_ms, min(deadline_ms, now_ms + wait_ms + self.limit_ms), wait_ends_ms)
 
     def admission(self, deadline_ms: int) -> "Extension | None":
-        """The wait may use half of the remaining time. Under overload, every command would otherwise be accepted just
+        """Allows only half of the remaining time. Under overload, every command would otherwise be accepted just
         before its deadline, and then time out."""
         return self.extension(deadline_ms and (self.clock_ms() + deadline_ms) // 2)
 

@@ -74,11 +74,11 @@ class Names(NamedTuple):
 
     #: Returns the locks, queues, schedules or tags in a body, with None for an omitted field.
     read: Callable[[Any], Iterable[str | None]] = lambda body: ()
-    #: Gets the call and the body, and raises a 403 `ApiError`. For names that need more than a comparison.
+    #: An additional check, for example of a message id. It gets the call and the body, and raises a 403 `ApiError`.
     check: Callable[[Any, Any], Awaitable[None]] | None = None
 
 
-#: For an operation whose response has no names, or only those that begin with one of `Call.prefixes`.
+#: Allows every token. If the response has names, the operation must filter them by `Call.prefixes`.
 NO_NAMES = Names()
 
 

@@ -81,16 +81,18 @@ def _command(command: Packed, prefixes: Prefixes) -> str:
         op, fields = StartSweep.field_in(fields, "op").scalar(), StartSweep.field_in(fields, "fields")
     if not isinstance(op, str) or not _OP.fullmatch(op):
         return "unreadable command"
-    for kind in _command_types():
-        if op == kind.OP and (rule := kind.description_of(fields)):
+    for kind in _commands_by_op().get(op, ()):
+        if rule := kind.description_of(fields):
             return _with_subjects(rule, kind.field_in(fields, rule.field), prefixes) if rule.field else rule.title
     return f"unknown command {op}"
 
 
 @cache
-def _command_types() -> list[type[Command]]:
+def _commands_by_op() -> dict[str, list[type[Command]]]:
     machines = LockMachine(), QueueMachine(), CacheMachine()
-    return [*COMMON_COMMANDS, *(each for machine in machines for each in machine.command_types())]
+    kinds: list[type[Command]] = [*COMMON_COMMANDS]
+    kinds += [each for machine in machines for each in machine.command_types()]
+    return {kind.OP: [each for each in kinds if each.OP == kind.OP] for kind in kinds}
 
 
 def _with_subjects(rule: Description, field: Packed, prefixes: Prefixes) -> str:

@@ -67,8 +67,8 @@ OPERATIONS: dict[str, Row] = {
 
 
 async def check_request(call: SqsCall, params: Shape) -> None:
-    """Raises a 403 `ApiError` if the request uses a queue whose name has none of the token's prefixes. Operations
-    that list queues do not fail, but filter their own results."""
+    """Raises a 403 `ApiError` if the request uses a queue outside the token's prefixes. Operations that list
+    queues filter their results instead."""
     if call.token is None or not call.token.is_limited:
         return
     check_names(call.token, _queues(params))
