@@ -12,6 +12,7 @@
 import asyncio
 import contextlib
 import queue
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -37,6 +38,8 @@ BATCH_BYTES_MAX = 16 * 1024 * 1024
 SEAL_AFTER_SECONDS = 0.2
 #: Interval between retries of a write while the disk is full.
 FULL_RETRY_SECONDS = 0.25
+#: Number of batches whose durations are kept for `raft.health`.
+LATEST_BATCHES = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +116,8 @@ class DiskQueue:
         self._closing = threads.event()
         #: Number of `submit` calls whose callback has not run yet.
         self.waiting = 0
+        #: The durations of the latest batches. `raft.health` removes them.
+        self.latest_seconds: deque[float] = deque(maxlen=LATEST_BATCHES)
         self._futures: set[asyncio.Future[Any]] = set()
         #: A task or None that was taken from the log queue while collecting a batch. It is next. Log thread only.
         self._put_back: list[_Task | None] = []
@@ -340,6 +345,7 @@ class DiskQueue:
                 self._batches += 1
                 self._written_bytes += written
                 self._on_batch(seconds)
+                self.latest_seconds.append(seconds)
             for item in batch:
                 self.waiting -= 1
                 item.on_durable()

@@ -7,6 +7,7 @@ RaftError
 │   ├── NoQuorum          a majority of the voters is unreachable
 │   ├── Overloaded        too many commands are pending at this node or in the log
 │   ├── StorageFailed     this node's disk failed or is full
+│   │   └── DiskStuck     this node's disk does not complete its writes
 │   ├── NotKnownToAll     some member may run a release that does not support the command
 │   └── Stopping          this node is shutting down
 ├── TooLarge              the command does not fit into a peer message, so it can never be executed
@@ -53,6 +54,10 @@ class TooLarge(RaftError):
 
 class StorageFailed(NotDone):
     """This node's disk has failed or is full."""
+
+
+class DiskStuck(StorageFailed):
+    """This node's disk does not complete its writes, while another node's disk does (`raft.health`)."""
 
 
 class NotKnownToAll(NotDone):

@@ -29,9 +29,10 @@ PAUSED_TOPIC = "raft.paused"
 CLOSED_TOPIC = "raft.closed"
 #: This node runs no more turns. The body is the same error.
 ENDED_TOPIC = "raft.ended"
-#: Sent after every `LEADERLESS_SECONDS` without a leader, which is longer than an election. The body is the error of
-#: new requests. Waiting requests should fail with it, so that the clients of a partitioned node try another node.
-LEADERLESS_TOPIC = "node.leaderless"
+#: This node cannot follow the log. Sent after every `LEADERLESS_SECONDS` without a leader, which is longer than an
+#: election, and repeatedly while its disk is stuck. The body is the error of new requests. Waiting requests should
+#: fail with it, so that their clients try another node.
+UNAVAILABLE_TOPIC = "node.unavailable"
 LEADERLESS_SECONDS = 3.0
 
 IsDone = Callable[[NodeId, Index], bool]

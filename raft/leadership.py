@@ -1,17 +1,18 @@
 """Moves the leadership of a group to another voter (thesis 3.10). `raft.core.transfer` has the protocol.
 
 `hand_over` is for a leader that stops or leaves the group. `transfer` is for an operator, and works on any member.
-`watch_leaderless` reports that the group has had no leader for some time.
+`leave_to_healthy` is for a sick leader. `watch_availability` reports that this node cannot follow the log.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from mufakat_server.common.telemetry.logs import get_logger
 
+from .core.quorum import quorum_size
 from .core.types import NO_NODE, NodeId, Role
 from .errors import OutcomeUnknown, TransferFailed
-from .hooks import LEADERLESS_SECONDS, LEADERLESS_TOPIC
+from .hooks import LEADERLESS_SECONDS, UNAVAILABLE_TOPIC
 from .node_view import NodeView
 from .peer_messages import TransferReply, Transport
 
@@ -84,8 +85,7 @@ def start_transfer(node: NodeView, to: NodeId) -> TransferReply:
     voters = core.configuration.voters
     if to and to not in voters:
         return TransferReply(refusal=f"{to} is not a voter of `{node.group}`; choose one of {', '.join(voters)}")
-    # A frozen node stays connected. A transfer to it would block all writes for an election timeout.
-    alive = [peer for peer in _successors(node) if (node.silence_ms(peer) or 0) <= core.timeouts.max_ms]
+    alive = _responsive_successors(node)
     if to and to not in alive:
         return TransferReply(refusal=f"{to} does not respond to the leader {node.id}; choose another node")
     if not alive:
@@ -96,11 +96,23 @@ def start_transfer(node: NodeView, to: NodeId) -> TransferReply:
     return TransferReply(successor)
 
 
+def leave_to_healthy(node: NodeView, healthy: Container[NodeId]) -> NodeId:
+    """Starts a transfer if this node leads and the `healthy` peers are a majority. Returns the successor, if any."""
+    successors = [peer for peer in _responsive_successors(node) if peer in healthy]
+    is_spare = len(successors) >= quorum_size(len(node.core.configuration.voters))
+    return successors[0] if is_spare and node.transfer_leadership(successors[0]) else NO_NODE
+
+
+def _responsive_successors(node: NodeView) -> list[NodeId]:
+    """A frozen node stays connected. A transfer to it would block all writes for an election timeout."""
+    return [peer for peer in _successors(node) if (node.silence_ms(peer) or 0) <= node.core.timeouts.max_ms]
+
+
 def _successors(node: NodeView) -> list[NodeId]:
-    """Returns the connected voters, by their match index and then by their last reply. The best one is first."""
-    connected, progress = node.connected_peers(), node.core.progress
+    """Returns the connected voters, by their health, their match index and their last reply. The best is first."""
+    connected, progress, avoided = node.connected_peers(), node.core.progress, node.core.avoided
     voters = [peer for peer in node.core.configuration.voters if peer in connected and peer in progress]
-    return sorted(voters, key=lambda peer: (-progress[peer].match_index, node.silence_ms(peer)))
+    return sorted(voters, key=lambda peer: (peer in avoided, -progress[peer].match_index, node.silence_ms(peer)))
 
 
 async def _wait_until(is_done: Callable[[], bool], give_up: float) -> None:
@@ -109,15 +121,17 @@ async def _wait_until(is_done: Callable[[], bool], give_up: float) -> None:
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def watch_leaderless(node: NodeView) -> None:
-    """Background task that announces `LEADERLESS_TOPIC`."""
+async def watch_availability(node: NodeView) -> None:
+    """Background task that announces `UNAVAILABLE_TOPIC`."""
     state, without_s = node.core.state, 0.0
     while True:
         if state.leader != NO_NODE:
-            await node.pulse.wait_until(lambda: state.leader == NO_NODE)
+            await node.pulse.wait_until(lambda: state.leader == NO_NODE or node.stuck_reason)
+        if node.stuck_reason:
+            node.applier.announce(UNAVAILABLE_TOPIC, node.why_no_writes())
         await asyncio.sleep(LEADERLESS_POLL_SECONDS)
         without_s = 0.0 if state.leader != NO_NODE else without_s + LEADERLESS_POLL_SECONDS
         # An election takes longer on a busy host.
         if without_s and without_s >= LEADERLESS_SECONDS * (node.core.timeouts.factor if node.has_majority() else 1):
             without_s = 0.0
-            node.applier.announce(LEADERLESS_TOPIC, node.why_no_leader())
+            node.applier.announce(UNAVAILABLE_TOPIC, node.why_no_leader())

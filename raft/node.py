@@ -27,7 +27,7 @@ from .core.standing import Standing
 from .core.types import Configuration, Index, NodeId, Role, Term
 from .disk import DiskQueue
 from .driver import Driver
-from .errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
+from .errors import DiskStuck, Overloaded, RaftError, Stopping, StorageFailed, TooLarge
 from .hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, ENDED_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC, ServiceHooks, Timing
 from .leadership import hand_over, transfer
 from .membership import Membership
@@ -135,6 +135,8 @@ class RaftNode(Driver[StateMachineT]):
         self._is_draining = False
         #: True while writes wait for free disk space.
         self.is_disk_full = False
+        #: The verdict of `raft.health` while this node's disk is stuck; otherwise empty.
+        self.stuck_reason = ""
         self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
         self._large_commands = LargeCommands(config.proposals_bytes_max)
         self._use(attach(self))
@@ -171,8 +173,8 @@ class RaftNode(Driver[StateMachineT]):
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
         if self.closed is not None and not (is_cleanup and self._is_draining):
             future.set_exception(self.closed)
-        elif self.is_disk_full:
-            future.set_exception(StorageFailed(_DISK_FULL))
+        elif self.is_disk_full or self.stuck_reason:
+            future.set_exception(self._disk_error())
         elif size > COMMAND_BYTES_MAX:
             future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
@@ -198,7 +200,10 @@ class RaftNode(Driver[StateMachineT]):
         return result
 
     def why_no_writes(self) -> RaftError | None:
-        return self.closed or (StorageFailed(_DISK_FULL) if self.is_disk_full else None)
+        return self.closed or (self._disk_error() if self.is_disk_full or self.stuck_reason else None)
+
+    def _disk_error(self) -> StorageFailed:
+        return StorageFailed(_DISK_FULL) if self.is_disk_full else DiskStuck(f"{self.stuck_reason}; use another node")
 
     def request_snapshot(self) -> None:
         self.snapshotter.is_requested = True
@@ -206,6 +211,9 @@ class RaftNode(Driver[StateMachineT]):
     async def read_index(self, deadline_ms: int = 0) -> Index:
         if self.closed is not None:
             raise self.closed
+        if self.stuck_reason and self.core.heard_commit_index > self.core.log.last_index:
+            # The leader sends no more entries until the disk has stored the earlier ones.
+            raise self._disk_error()
         if self.reads.count >= self.config.core.reads_waiting_max:
             raise Overloaded("this node has too many pending reads; retry later")
         future: asyncio.Future[Index] = self._loop.create_future()

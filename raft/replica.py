@@ -155,7 +155,7 @@ class RaftReplica(Protocol[StateMachineT]):
         """
 
     def why_no_writes(self) -> RaftError | None:
-        """Returns the error for writes if the replica is closed or its disk is full."""
+        """Returns the error for writes if the replica is closed or its disk is full or stuck."""
 
     def request_snapshot(self) -> None:
         """Takes a snapshot soon, to free disk space. Only for a service with payloads."""

@@ -34,9 +34,10 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.health.monitor import Monitor
 from mufakat_server.raft.hooks import Timing
 from mufakat_server.raft.joining import Joining, is_empty
-from mufakat_server.raft.leadership import watch_leaderless
+from mufakat_server.raft.leadership import watch_availability
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, save_cluster_id
@@ -228,6 +229,11 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     gates = {group: StartGate(node, context.starting) for group, node in nodes.items()}
     if CACHE in nodes:
         tasks.start("measure outages", context.parts[Outages].run())
+    if nodes:
+        Monitor(
+            peers, context.verdict, context.wall_clock, margin_ms=settings.sick_delay_ms,
+            transfers=settings.sick_leader_transfer, cpu_s=context.environment.cpu_s,
+        )  # fmt: skip
     peers.start()
     admission_client = JoinClient(peers.identity, peers.tls, peers.partition)
     for group, node in nodes.items():
@@ -235,7 +241,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
         admission = _admission(context, node, admission_client, peers)
         tasks.start(f"admission to {group}", admission.run())
         tasks.start(f"version of {group}", raise_versions(node, admins[group]))
-        tasks.start(f"leader of {group}", watch_leaderless(node))
+        tasks.start(f"availability of {group}", watch_availability(node))
         if (chore := SERVICES[group].chore) is not None:
             tasks.start(f"chore of {group}", gates[group].run_when_open(partial(chore, context, node)))
     if settings.peers:

@@ -177,6 +177,13 @@ class Settings:
         "default is 0: no growth.",
         bounds=(0, 120_000),
     )
+    sick_delay_ms: int = _setting(
+        25,
+        "A node is sick if its round trips or disk writes take this much longer than three times those of its peers. "
+        "Raise it on all nodes if one node is far away on purpose.",
+        bounds=(5, 600_000),
+    )
+    sick_leader_transfer: bool = _setting(True, "If true, a sick leader transfers its leadership to a healthy node.")
     request_timeout_ms: int = _setting(
         1_800, "Timeout of a request, without its `wait`. See request_timeout_limit_ms.", bounds=(50, 600_000)
     )

@@ -10,7 +10,7 @@ The choice affects only speed. `raft.core.leases` keeps the leases safe while th
 """
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from .config import CoreConfig
 from .progress import Progress
@@ -33,14 +33,14 @@ class LeaseDuration:
         self._late_ms: deque[int] = deque(maxlen=LATE_RENEWALS)
         self._long_until_ms = 0
 
-    def on_heartbeat(self, peers: Mapping[NodeId, Progress], now_ms: int) -> None:
+    def on_heartbeat(self, peers: Mapping[NodeId, Progress], now_ms: int, unleased: Container[NodeId] = ()) -> None:
         """Updates `wanted_ms`. Call this only if `CoreConfig.short_lease_ms` is set."""
         config, late = self._config, 0
         before, self._acked_ms = self._acked_ms, {}
         for peer, progress in peers.items():
             acked_ms = self._acked_ms[peer] = progress.acked_sent_ms
             # A silent member counts only when it replies again, because a long lease would not help a dead one.
-            if before.get(peer, acked_ms) != acked_ms:
+            if before.get(peer, acked_ms) != acked_ms and peer not in unleased:
                 late = max(late, self._late_renewals(now_ms - config.heartbeat_ms - before[peer]))
         if late:
             self._late_ms.extend([now_ms] * late)

@@ -79,7 +79,7 @@ def _length_ms(raft: Server, committed: Configuration) -> int:
 def choose_duration(raft: Server) -> None:
     """Leader: changes between short and long leases. Call this at each periodic heartbeat."""
     before_ms = raft.lease_duration.wanted_ms
-    raft.lease_duration.on_heartbeat(raft.progress, raft.now_ms)
+    raft.lease_duration.on_heartbeat(raft.progress, raft.now_ms, raft.avoided)
     if raft.lease_duration.wanted_ms < before_ms:
         raft.leases.on_shortened(raft.now_ms + _with_margin_ms(raft, before_ms))
 
@@ -103,6 +103,8 @@ def check_lease_duration(raft: Server, configuration: Configuration) -> None:
 
 def on_ack(raft: Server, node: NodeId, reply: int) -> None:
     """Leader: grants `node` a lease for its reply with the number `reply`, if the rules allow one."""
+    if node in raft.avoided:
+        return
     commit_index = raft.log.commit_index
     agreed = raft.configurations.at(commit_index)
     if node not in agreed.voters and node not in agreed.learners:

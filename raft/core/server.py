@@ -139,6 +139,8 @@ class Server(ABC):
         self.heartbeat_deadline_ms = 0
         #: Leader: learners that must not be promoted to voter yet, even if they have caught up.
         self.held_back: frozenset[NodeId] = frozenset()
+        #: Sick members (`raft.health`). They get no new read leases, so that no response waits for them.
+        self.avoided: frozenset[NodeId] = frozenset()
         #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
         #: member might still run a release of log version 0, which cannot decode that field.
         self.may_agree = True

@@ -46,6 +46,8 @@ class Timeouts:
         self.harmless_ms = self.min_ms // MARGIN
         #: While `delay_ms` is set: the time at which `update` must forget the oldest delay.
         self.update_due_ms = 0
+        #: Set at each delay. `raft.health` resets it.
+        self.was_delayed = False
         self._delays: deque[_Delay] = deque()
         #: The start and end of the latest pauses, newest first.
         self._pauses: deque[tuple[int, int]] = deque(maxlen=PAUSES_MAX)
@@ -73,6 +75,7 @@ class Timeouts:
         length_ms = now_ms - start_ms
         if not self.harmless_ms < length_ms <= self.limit_ms:
             return
+        self.was_delayed = True
         if self._delays and start_ms < (last := self._delays[-1]).end_ms:
             # Overlapping delays count once, because one pause also delays all pending messages and disk writes.
             last.length_ms = max(last.length_ms, length_ms)

@@ -148,6 +148,8 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return str(node.closed)
     if node.disk.statistics().full:
         return "the disk is full; free some space, and the node resumes automatically"
+    if node.stuck_reason:
+        return node.stuck_reason
     if node.not_ready_reason:
         return node.not_ready_reason
     if node.loading.not_ready_reason:

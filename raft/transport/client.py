@@ -133,7 +133,9 @@ class PeerLink:
         partition: Partition | None = None,
         observers: Observers = UNOBSERVED,
         tls: PeerTls | None = None,
+        on_connected: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_connected = on_connected
         self.peer = peer
         self._endpoint = Endpoint(peer, url, tls)
         self._timeouts = timeouts or PeerTimeouts()
@@ -169,6 +171,11 @@ class PeerLink:
     @property
     def connected(self) -> bool:
         return self._stream is not None
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The bytes that the connection has not accepted yet."""
+        return 0 if self._stream is None else self._stream.unsent_bytes
 
     def start(self, on_failure: Callable[[BaseException], None]) -> None:
         """Opens the stream and keeps it open. An unexpected error of that task is passed to `on_failure`."""
@@ -439,6 +446,7 @@ class PeerLink:
         self._stream = stream
         try:
             with self._timeouts.watching(connection), self._partition.watching(stream):
+                self._on_connected()
                 error = await stream.ended
             if error is not None:
                 sparse_log.info("stream broke", self.peer, peer=self.peer, error=str(error))

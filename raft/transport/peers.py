@@ -35,6 +35,7 @@ from ..peer_messages import (
     SnapshotChunkReply,
     TransferReply,
 )
+from ..queries import BEACONS_SINCE
 from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
@@ -46,6 +47,8 @@ from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
 
 #: Timeout of a join request. The leader may wait for a commit before it replies.
 ASK_TIMEOUT_S = 2.0
+#: The group of a beacon that carries a report of `raft.health`. Older releases ignore messages of unknown groups.
+REPORTS = ""
 
 
 def peer_url(address: str, port_offset: int) -> str:
@@ -81,6 +84,9 @@ class Peers:
         self.partition = Partition(self.timeouts)
         self.tls = tls
         self.links: dict[NodeId, PeerLink] = {}
+        #: Set by `raft.health`. They are called with each report of a peer, and after each new stream.
+        self.on_report: Callable[[NodeId, bytes], None] = lambda peer, body: None
+        self.on_connected: Callable[[], None] = lambda: None
         self._known = known
         self._observers = observers
         self._on_failure = on_failure
@@ -125,6 +131,7 @@ class Peers:
                 timeouts=self.timeouts,
                 partition=self.partition,
                 tls=self.tls,
+                on_connected=self.on_connected,
             )
             link.start(self._on_failure)
             self._update_link(peer)
@@ -152,6 +159,7 @@ class Peers:
         if peer not in self.links:
             self.sync()
         self._update_link(peer)
+        self.on_connected()
 
     def stream_closed(self, peer: NodeId, claims: PeerClaims) -> None:
         left = self._streams[peer] = [each for each in self._streams[peer] if each is not claims]
@@ -159,6 +167,14 @@ class Peers:
         if not left:
             del self._streams[peer]
             self.sync()
+
+    def send_report(self, body: bytes) -> None:
+        """Sends a report to each connected peer that can decode it. A link that is backed up holds only one."""
+        for peer, link in self.links.items():
+            is_readable = peer in self._streams and self._streams[peer][-1].known >= BEACONS_SINCE
+            if is_readable and link.connected and not link.waiting.lanes[REPORTS, False].size:
+                link.send(REPORTS, Beacon(self.identity.node, peer, b"", body))
+                link.flush()
 
     def knows_lives(self, peer: NodeId) -> bool:
         """Returns True if `peer` is connected and its release supports group identities."""

@@ -66,7 +66,7 @@ from .codec import (
 )
 from .endpoint import is_named
 from .identity import ADDRESS_HEADER, AUTHORIZATION_HEADER, CLUSTER_HEADER, LIVES_HEADER, NODE_HEADER, PeerClaims
-from .peers import Peers
+from .peers import REPORTS, Peers
 from .stream import TEXT, Stream
 
 #: Maximum time that a POST waits for the reply of the Raft algorithm, which may need a disk write.
@@ -238,6 +238,9 @@ class PeerListener:
             return True
         link = self._peers.links.get(peer)
         for group, message in messages:
+            if group == REPORTS and type(message) is Beacon:
+                self._peers.on_report(peer, message.body)
+                continue
             node = self._nodes.get(group)
             if node is None or message.sender != peer:
                 self.refused += 1

@@ -91,7 +91,7 @@ async def backup(call: Call, body: BackupQuery) -> AsyncIterator[File | bytes]:
         node, admin = context.nodes[group], context.admins[group]
         await node.read_index(call.deadline_ms)
         meta, chunks = _copy(admin)
-        head = BackupHead(context.environment.wall_ms(), group, context.node_id, VERSION, context.cluster.id)
+        head = BackupHead(context.wall_clock.now_ms(), group, context.node_id, VERSION, context.cluster.id)
         if node.machine.version == VERSION_0:
             chunks = chain((VERSION_0_CHUNK,), chunks)
         async with admin.keeping_payloads() as (manifest, in_memory):

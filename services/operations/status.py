@@ -11,6 +11,7 @@ from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import asdict
 
 from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.health.sickness import Cause
 from mufakat_server.services.base.api.advertising import redis_address_for, site_for
 from mufakat_server.services.base.api.answers import Answer
 from mufakat_server.services.base.api.call import Call
@@ -74,7 +75,8 @@ class Alive(Answer, kw_only=True):
 class ReadyNode(Answer, kw_only=True):
     """Status 200 if this node is ready in every group, and otherwise 503 with `reasons`. A ready node is a voter,
     knows a leader, is not receiving a snapshot, and is at most 1,000 entries behind the leader's last known commit
-    index. It has also applied everything that the group had committed when the node started."""
+    index. It has also applied everything that the group had committed when the node started, and its disk is
+    neither full nor stuck."""
 
     id: str
 
@@ -128,6 +130,15 @@ class Disk(Struct):
     margin_bytes: int = 0
 
 
+class SickNode(Struct):
+    """A node that is clearly worse than its peers. The three texts are for people, and may change."""
+
+    cause: Cause
+    problem: str
+    evidence: str
+    advice: str
+
+
 class Status(Answer, kw_only=True):
     """Members, roles, terms, indexes, sizes, uptime, version and `warnings`. `authentication` is true if tokens are
     required. `disk` has the `free_bytes` and `total_bytes` of the data directory's file system, measured a few
@@ -147,7 +158,7 @@ class Status(Answer, kw_only=True):
     accepts that request. A group's `damaged_payloads` counts the [payloads](storage.md#payload-files) that this node
     knows to be damaged or missing. `initial_members` and `added_nodes` have the nodes of `MUFAKAT_CLUSTER` and
     `MUFAKAT_ADDED_NODES`, and `site` has the known addresses of each group. `empty` lists the groups in which the
-    node has no data."""
+    node has no data. `sick` has the [sick nodes](sick-nodes.md) that this node knows, which may include itself."""
 
     id: str
     node: str
@@ -174,6 +185,7 @@ class Status(Answer, kw_only=True):
     warnings: list[str]
     pauses: RecentPauses
     overload: Overload | None
+    sick: dict[str, SickNode]
     partition: PartitionState | None
     partitions_allowed: bool
 
@@ -236,15 +248,16 @@ async def status(call: Call, body: NoQuery) -> Status:
         redis=redis_address_for(context.settings, call.authority) if context.serves_redis else None,
         redis_problem=context.redis_problem,
         token_file_problem=context.token_file_problem or None,
-        warnings=warnings(context),
+        warnings=warnings(context, statuses),
         pauses=pauses,
         overload=overload_of(pauses, statuses.values()),
+        sick={id: SickNode(it.cause, it.problem, it.evidence, it.advice) for id, it in context.verdict.sick.items()},
         partition=partition_of(context),
         partitions_allowed=context.settings.allow_partitions,
     )
 
 
-def warnings(context: NodeContext) -> list[str]:
+def warnings(context: NodeContext, statuses: dict[str, "NodeStatus"]) -> list[str]:
     """Returns warnings about risky configuration of this node."""
     settings = context.settings
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
@@ -252,8 +265,8 @@ def warnings(context: NodeContext) -> list[str]:
         found.append(context.redis_problem)
     if context.token_file_problem:
         found.append(f"the token file is unusable, so its last tokens stay valid: {context.token_file_problem}")
-    for group, node in _nodes(context):
-        if count := node.status().damaged_payloads:
+    for group, each in statuses.items():
+        if count := each.damaged_payloads:
             found.append(f"{group} has damaged payloads ({count}); run `mufakat repair {context.node_id}`")
     if not context.tokens.are_required:
         found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")

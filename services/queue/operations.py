@@ -116,7 +116,7 @@ async def enq_batch(call: Call[QueueMachine], body: bodies.EnqBatchBody) -> Enqu
 
 def _bounds(call: Call[QueueMachine]) -> bodies.Bounds:
     settings, queues = call.context.settings, store_of(call.node()).queues
-    return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.context.environment.wall_us)
+    return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.context.wall_clock.now_us)
 
 
 # Dequeuing
@@ -381,7 +381,7 @@ async def peek(call: Call[QueueMachine], body: bodies.PeekQuery) -> Peeked:
     check_queue_name(call, body.queue)
     after = bodies.cursor_after(body)
     machine = await call.linearizable()
-    now_ms, wall_ms = call.node().cluster_time_ms(), call.context.environment.wall_ms()
+    now_ms, wall_ms = call.node().cluster_time_ms(), call.context.wall_clock.now_ms()
     if body.msg_id is not None:
         found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
         if found is None:

@@ -56,7 +56,7 @@ class Node:
         self.host = network.new_host(name, address)
         self.clock = ComputerClock(offset_us=self.random.randint(0, 10_000_000))
         #: The wall clock is this value plus the boottime clock (Linux's CLOCK_BOOTTIME, which includes suspends).
-        self.wall_beginning_us = WALL_BEGINNING_US
+        self.wall_beginning_us = WALL_BEGINNING_US + loop.now_us - self.clock.boottime_us(loop.now_us)
         self.disk = Disk(self.random, threads.pause, count=count)
         #: Returns the settings for the next start.
         self.settings = settings

@@ -45,7 +45,7 @@ TASKS = {
     "fire_schedules",
     "record_history",
     "raise_versions",
-    "watch_leaderless",
+    "watch_availability",
     "measure_loop_lag",
     "report_dates",
     "review_schedules",
@@ -61,6 +61,7 @@ CALLS = {
     "mufakat_server.common.net.listener.Listener._check_all",
     "mufakat._connection.websocket.WebSocketLink._check_timeouts",
     "mufakat_server.raft.alarm.Alarm._on_timer",
+    "mufakat_server.raft.health.monitor.Monitor._on_tick",
     "mufakat_server.raft.transport.stream.Stream._ping",
     "mufakat_server.services.protocols.http.stream.stream.Stream._ping",
     "mufakat_server.services.simulation.network.Network.connect.<locals>.ask",
@@ -134,7 +135,7 @@ class Skipping:
                 dated = store.dates.first()
                 for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
                     if next_ms is not None:
-                        yield self._loop.now_us + next_ms * 1000 - context.environment.wall_us()
+                        yield self._loop.now_us + next_ms * 1000 - context.wall_clock.now_us()
 
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():

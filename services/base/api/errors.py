@@ -222,7 +222,7 @@ WRITE = (*READ, "idempotency_key_reused", "quota", "not_ready")
 _REPLAYED = Annotated[bool, Meta(description="True if this repeats a stored rejection.")] | UnsetType
 
 #: For these errors, clients receive the exception's own message, because it is more specific than the default.
-_WITH_OWN_MESSAGE = (errors.NotKnownToAll, errors.StillLoading)
+_WITH_OWN_MESSAGE = (errors.NotKnownToAll, errors.StillLoading, errors.DiskStuck)
 _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
     errors.NoLeader: "no_leader",
     errors.NoQuorum: "no_quorum",

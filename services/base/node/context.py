@@ -16,6 +16,8 @@ from mufakat_server.common.system.runtime import Background
 from mufakat_server.common.telemetry.history import History
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.health.verdict import Verdict
+from mufakat_server.raft.health.wall_clock import WallClock
 from mufakat_server.raft.requests.flow_control import NodeQuotas
 
 from .environment import SYSTEM, Environment
@@ -80,6 +82,10 @@ class NodeContext:
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
     loop_pauses: LoopPauses = field(init=False)
+    #: The sick nodes, in this node's opinion.
+    verdict: Verdict = field(init=False)
+    #: The clock for all dates. `Environment.wall_us` is only this host's clock.
+    wall_clock: WallClock = field(init=False)
     #: Each client has a quota of pending writes. This object holds the state that all these quotas share.
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
@@ -95,6 +101,8 @@ class NodeContext:
         self.tokens = Tokens(self.settings.auth_tokens, has_file=bool(self.settings.auth_tokens_file))
         self.history = History(self.environment.clock_ms())
         self.loop_pauses = LoopPauses(self.environment, self.metrics.event_loop_pause_seconds.observe)
+        self.verdict = Verdict(self.node_id)
+        self.wall_clock = WallClock(self.environment.wall_us, self.environment.steady_ms)
         self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
 
     @property

@@ -29,7 +29,7 @@ class Environment:
     clock_ms: clock.Clock = clock.now_ms
     #: The same clock, for measuring outages. Unlike `clock_ms`, it includes the idle time that a simulation skips.
     steady_ms: clock.Clock = clock.now_ms
-    #: The wall clock, in microseconds since 1970. Used in generated names, for display, and for clients' dates.
+    #: This host's wall clock, in microseconds since 1970. Clients' dates use `NodeContext.wall_clock` instead.
     wall_us: Callable[[], int] = clock.wall_us
     #: Measures durations in seconds. Used for metrics and logging, and to time short Lua scripts.
     stopwatch_s: Callable[[], float] = perf_counter
@@ -50,7 +50,7 @@ class Environment:
     look_at_disk: Callable[[Sequence[Path]], DiskSpace] = disk_space.look
 
     def wall_ms(self) -> int:
-        """Returns the wall clock in milliseconds, the unit of timestamps in the replicated state."""
+        """Returns this host's wall clock in milliseconds."""
         return self.wall_us() // 1_000
 
 

@@ -22,7 +22,7 @@ from mufakat_server.common.loop_budget import LoopBudget
 from mufakat_server.common.telemetry.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.replica import Replica
 
@@ -178,7 +178,7 @@ class Changes:
         node.subscribe(TRANSITION_TOPIC, self._on_transitions)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._on_closed)
-        node.subscribe(LEADERLESS_TOPIC, self._end)
+        node.subscribe(UNAVAILABLE_TOPIC, self._end)
 
     def __len__(self) -> int:
         return self._count

@@ -7,6 +7,7 @@ proposes the requests again (`services.lock.local.waiting`). The owners keep the
 """
 
 import asyncio
+from collections.abc import Container
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -42,20 +43,20 @@ async def drop_absent_waiters(context: NodeContext, node: Replica[LockMachine]) 
             await node.wait_until(lambda: node.machine.inner.boots and (node.leads or has_late_waiters()))
         if has_late_waiters():
             await _drop_own(node, drop_earlier_boots)
-        for absent in absent_nodes(node, context.settings.waiter_gone_ms):
+        for absent in absent_nodes(node, context.settings.waiter_gone_ms, context.verdict.stuck):
             # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):
                 await _drop(node, DropWaiters(absent, keep_ms=keep_place_ms(node)))
 
 
-def absent_nodes(node: Replica[LockMachine], gone_ms: int) -> list[str]:
-    """Returns the other nodes that have waiting requests and are absent. A node is absent if it is not a member or
-    has been silent for `gone_ms`. Only the leader knows this, so other nodes return an empty list."""
+def absent_nodes(node: Replica[LockMachine], gone_ms: int, stuck: Container[str] = ()) -> list[str]:
+    """Returns the other nodes that have waiting requests and are absent. A node is absent if it is not a member,
+    is `stuck`, or has been silent for `gone_ms`. Only the leader knows this, so other nodes return an empty list."""
     if not node.leads:
         return []
     waited_at = sorted({name for name, _ in node.machine.inner.boots} - {node.id})
     silences = ((name, node.silence_ms(name)) for name in waited_at)
-    return [name for name, silence_ms in silences if silence_ms is None or silence_ms >= gone_ms]
+    return [name for name, silence_ms in silences if silence_ms is None or silence_ms >= gone_ms or name in stuck]
 
 
 async def _drop_own(node: Replica[LockMachine], command: DropWaiters) -> None:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, PAUSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import step_timeout
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.yielding import in_batches
@@ -144,7 +144,7 @@ class LockWaits:
         node.subscribe(OUTCOME_TOPIC, self._on_outcome)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._refuse_all)
-        node.subscribe(LEADERLESS_TOPIC, self._on_leaderless)
+        node.subscribe(UNAVAILABLE_TOPIC, self._on_unavailable)
 
     @property
     def machine(self) -> LockMachine:
@@ -277,7 +277,7 @@ class LockWaits:
             wait.refusal = error
             self._cancel(wait.command, keeps_place=True)
 
-    def _on_leaderless(self, error: RaftError) -> None:
+    def _on_unavailable(self, error: RaftError) -> None:
         """Fails and cancels all waiting requests, a few at a time, so that the work does not delay an election."""
         self._background.start("reject waits", self._refuse_in_turns(error))
 

@@ -12,7 +12,7 @@ from hashlib import blake2b
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.errors import NotKnownToAll, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.api.call import Call
 from mufakat_server.services.base.api.errors import from_raft, refused
@@ -49,7 +49,7 @@ class LockWatches:
         self.count = 0
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._end_all)
-        node.subscribe(LEADERLESS_TOPIC, self._end_all)
+        node.subscribe(UNAVAILABLE_TOPIC, self._end_all)
 
     async def events(self, call: Call[LockMachine], key: str, since: str | None) -> AsyncGenerator[list[Event], None]:
         """Yields batches of events. An empty batch is a heartbeat.

@@ -291,7 +291,7 @@ class Session:
         context = self.call.context
         slow = context.parts[SlowCommands]
         shown = tuple(shortened(words, context.tokens, words_max=SLOW_WORDS_MAX, word_bytes_max=SLOW_WORD_BYTES_MAX))
-        time_s, address = context.environment.wall_ms() // 1000, self.connection.usage.address
+        time_s, address = context.wall_clock.now_ms() // 1000, self.connection.usage.address
         name = self.redacted(self.name)
         slow.add(SlowCommand(slow.next_id, time_s, round(seconds * 1e6), shown, address, name, token))
 

@@ -55,7 +55,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
         call.key, call.fingerprinted = f"{call.key}-{Receive.OP}", Receive(queue.name)
     command = kind(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=is_fifo,
-        wall_ms=call.context.environment.wall_ms(), **consumer_args(call, None),
+        wall_ms=call.context.wall_clock.now_ms(), **consumer_args(call, None),
     )  # fmt: skip
     result = await _consume_slice(call, command, wait_s)
     if result.get("reason") == "quota":
@@ -136,7 +136,7 @@ def _selector(wanted: Sequence[str]) -> Callable[[str], bool]:
 def _system_attributes(call: SqsCall, delivery: DeliveryResult, noted: Mapping[str, str]) -> dict[str, str]:
     """Returns the system attributes of a message. A missing SentTimestamp is computed from the message's age."""
     held = store_of(call.node()).messages.get(int(delivery["msg_id"]))
-    now_ms = call.context.environment.wall_ms()
+    now_ms = call.context.wall_clock.now_ms()
     age_ms = 0 if held is None else call.node().cluster_time_ms() - held.enqueued_ms
     details = None if held is None else held.details
     first_ms = 0 if details is None else details.first_ms

@@ -147,7 +147,7 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
     }
     sent: dict[str, str | int | None] = {
         headers.TRACE: trace or call.trace_header,
-        headers.SENT: call.context.environment.wall_ms(),
+        headers.SENT: call.context.wall_clock.now_ms(),
     }
     if dedup_id and label_of(queue, "DeduplicationScope") == "messageGroup":
         dedup_id = f"{group} {dedup_id}"

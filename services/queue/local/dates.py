@@ -70,7 +70,7 @@ async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> Non
             await node.wait_until(lambda: node.leads)
         changed.clear()
         first = store_of(node).dates.first() if node.leads else None
-        now_ms = context.environment.wall_ms()
+        now_ms = context.wall_clock.now_ms()
         wait_s = aligned(POLL_S)
         if first is not None and first[0] > now_ms:
             wait_s = min(wait_s, (first[0] - now_ms) / 1000)

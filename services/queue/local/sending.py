@@ -32,7 +32,7 @@ async def send(
     `Call.replicate_at`. Also raises `ApiError` (429) if a disk is nearly full or the queues are full."""
     context, node, has_dates = call.context, call.node(), any(dates)
     if has_dates:
-        now_ms = context.environment.wall_ms()
+        now_ms = context.wall_clock.now_ms()
         command, asked = dated_commands(command, dates, now_ms, node.machine.version)
     if context.parts[DiskGuard].reports:
         await _check_disks(call, command, asked or command)

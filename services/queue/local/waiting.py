@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
 from mufakat_server.common.structures.sorted_set import SortedSet
-from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.replica import Replica
 
@@ -105,7 +105,7 @@ class WaitLists:
     def __init__(self, node: Replica) -> None:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
-        node.subscribe(LEADERLESS_TOPIC, self._wake_all)
+        node.subscribe(UNAVAILABLE_TOPIC, self._wake_all)
         #: Spreads wake-ups over event loop iterations, because one log entry can wake 1,000 consumers.
         self._waking = LoopBudget(WAKEUP_BUDGET)
         self._lists: dict[str, WaitList] = {}
@@ -139,6 +139,6 @@ class WaitLists:
         return 0 if wait_list is None else len(wait_list.waiters)
 
     def _wake_all(self, _: object) -> None:
-        """Wakes all consumers when the node closes or has no leader, so that they retry and get the error."""
+        """Wakes all consumers when the node closes or is unavailable, so that they retry and get the error."""
         for wait_list in self._lists.values():
             wait_list.wake(len(wait_list.waiters))

@@ -113,7 +113,7 @@ async def move(call: Call[QueueMachine], body: MoveBody) -> MoveBegun | UnderWay
         check_queue(body.to, store_of(call.node()).queues, call.context.settings.name_bytes_max, "to")
     if body.to == body.queue:
         raise bad_request("The field `to` must differ from `queue`.")
-    command = commands.Move(body.queue, body.to or "", body.per_second or 0, call.context.environment.wall_ms())
+    command = commands.Move(body.queue, body.to or "", body.per_second or 0, call.context.wall_clock.now_ms())
     return to_answer(await call.replicate(command), MoveBegun, UnderWay)
 
 

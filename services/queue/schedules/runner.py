@@ -84,7 +84,7 @@ async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> N
         while not node.leads:
             period = FiringPeriod()
             await node.wait_until(lambda: node.leads)
-        now_ms = context.environment.wall_ms()
+        now_ms = context.wall_clock.now_ms()
         since_ms = period.since(now_ms, context.environment.clock_ms())
         # While a disk is nearly full, the schedules stay due, and fire late.
         if context.parts[DiskGuard].short_node() is None and await _fire_due(node, now_ms, since_ms, times):
@@ -192,7 +192,7 @@ async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) ->
         while not node.leads:
             known_ms = None
             await node.wait_until(lambda: node.leads)
-        ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
+        ahead_ms = context.wall_clock.now_ms() - context.environment.clock_ms()
         if known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
             known_ms = ahead_ms
             await _review_all(context, node)
@@ -202,7 +202,7 @@ async def review_schedules(context: NodeContext, node: Replica[QueueMachine]) ->
 async def _review_all(context: NodeContext, node: Replica[QueueMachine]) -> None:
     last, times = "", SharedTimes()
     while node.leads and (some := [*islice(store_of(node).schedules.named("", last), REVIEWED_MAX)]):
-        now_ms = context.environment.wall_ms()
+        now_ms = context.wall_clock.now_ms()
         reviewed = in_slices(fix_times(schedule, now_ms, times) for schedule in some)
         wrong = tuple([each async for each in reviewed if each is not None])
         if not wrong or await _try_propose(node, Fire(wrong, now_ms + RETRY_MS)):

@@ -10,7 +10,7 @@ import pytest
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.hooks import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.base.replicated import cancellations
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -116,7 +116,7 @@ class TestNodesAndQuorums:
         replica.propose = lose_first
         asking = asyncio.create_task(cluster.post("/lock/acquire", BODY, status=504))
         await proposed.wait()
-        replica.tell(LEADERLESS_TOPIC, NoLeader("none"))
+        replica.tell(UNAVAILABLE_TOPIC, NoLeader("none"))
         await eventually(lambda: cluster.log.index == 1)
         lost.set()
 

@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mufakat_server.raft.hooks import LEADERLESS_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.hooks import RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.replicated.limits import text_bytes
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.databases import key_in
@@ -136,7 +136,7 @@ class Tracking:
             self._unsubscribe = [
                 self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
                 self._node.subscribe(RESTORED_TOPIC, self._on_lost),
-                self._node.subscribe(LEADERLESS_TOPIC, self._on_lost),
+                self._node.subscribe(UNAVAILABLE_TOPIC, self._on_lost),
             ]
 
     def end(self, client: TrackedClient) -> None:
@@ -215,7 +215,7 @@ class Tracking:
                     client.on_changed(key, transition.index)
 
     def _on_lost(self, _: Any) -> None:
-        """Clears all client caches. This node may miss changes when it installs a snapshot or has no leader."""
+        """Clears all client caches. This node may miss changes when it installs a snapshot or is unavailable."""
         self._readers.clear()
         self._bytes = 0
         for key in tuple(self._expiry_timers):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
@@ -151,7 +151,7 @@ class Waiters:
                 self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
                 self._node.subscribe(SUBSCRIPTIONS_TOPIC, self._on_subscriptions),
                 self._node.subscribe(RESTORED_TOPIC, lambda _: self._examine(self._queues)),
-                self._node.subscribe(LEADERLESS_TOPIC, self._end_all),
+                self._node.subscribe(UNAVAILABLE_TOPIC, self._end_all),
                 self._node.subscribe(CLOSED_TOPIC, self._end_all),
             ]
         return waiter

@@ -4,7 +4,7 @@ The order is used to choose the master for Redis Sentinel clients. The first nod
 a client may send its unanswered commands a second time when its master changes.
 
 At each pulse (`raft.pulse`), a node sends its peers a beacon with the time at which it became available. This is
-cluster time, so all nodes find the same order. A node that returns after a failure comes last:
+cluster time, so all nodes find the same order. A node that returns after a failure, or is sick, comes last:
 
     node1 since 5000, node2 since 5200, node3 since 5300   ->   node1, node2, node3
     node1 restarts, and is available since 9000            ->   node2, node3, node1
@@ -79,6 +79,7 @@ class Availability:
     def __init__(self, context: NodeContext, on_change: Callable[[], None]) -> None:
         self._node = context.nodes[GROUP]
         self._background = context.background
+        self._verdict = context.verdict
         self._on_change = on_change
         self._election_timeout_ms = context.settings.election_timeout_max_ms
         self._site = context.settings.redis_site
@@ -153,11 +154,11 @@ class Availability:
 
     def _check_self(self) -> None:
         node, status, before = self._node, self._node.status(), self._since_ms
-        if self._is_leaving or node.closed is not None or status.disk_full:
+        if self._is_leaving or node.why_no_writes() is not None:
             self._since_ms = None
         elif status.ready:
             self._ready_ms = node.now_ms()
-            if before is None:
+            if before is None or (self._verdict.is_avoided and self._precedes_healthy_peer(before)):
                 self._go_last()
         else:
             # Stay available during an election. Other nodes have no leader either, so a failover would not help.
@@ -166,6 +167,10 @@ class Availability:
                 self._since_ms = None
         if self._since_ms != before:
             self._pulse_now()
+
+    def _precedes_healthy_peer(self, since_ms: int) -> bool:
+        healthy = (self._peers[name] for name in self._healthy_peers() if name not in self._verdict.avoided)
+        return any(since_ms <= (peer.since_ms or 0) for peer in healthy)
 
     def _go_last(self) -> None:
         # After a pause, this node's estimate of the cluster time may be behind.

@@ -26,7 +26,7 @@ from typing import NamedTuple
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
 from mufakat_server.raft.errors import RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, LEADERLESS_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache import GROUP
@@ -141,8 +141,8 @@ class Channels:
         self._ignore_keys: Callable[[], None] | None = None
         self._node.subscribe(MESSAGES_TOPIC, self._enqueue)
         self._node.subscribe(RESTORED_TOPIC, lambda _: self._on_missed("the node installed a snapshot"))
-        self._node.subscribe(LEADERLESS_TOPIC, lambda _: self._disconnect_all("the node has no leader", but=ALL))
-        self._node.subscribe(LEADERLESS_TOPIC, self._fail_positions)
+        self._node.subscribe(UNAVAILABLE_TOPIC, lambda _: self._disconnect_all("the node is unavailable", but=ALL))
+        self._node.subscribe(UNAVAILABLE_TOPIC, self._fail_positions)
         self._node.subscribe(CLOSED_TOPIC, self._fail_positions)
 
     def add(self, session: Session, kind: int, names: Sequence[bytes]) -> None:

@@ -114,7 +114,7 @@ class StagedChanges(Savepoints):
         self._find = find
         self.now_ms = now_ms
         #: Unix time.
-        self.wall_ms = context.environment.wall_ms()
+        self.wall_ms = context.wall_clock.now_ms()
         self.limits = limits_of(context)
         # Bytes may be read and then written, and base64 makes stored bytes a third longer.
         self._bytes_max = 3 * self.limits.data_bytes

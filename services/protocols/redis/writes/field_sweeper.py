@@ -34,7 +34,7 @@ class FieldSweeper:
     def _next_request(self) -> CommandRequest | None:
         if not self._node.leads or not self._node.machine.has_state:
             return None
-        due = map(key_in, self._node.machine.inner.store.field_deadlines.due(self._context.environment.wall_ms()))
+        due = map(key_in, self._node.machine.inner.store.field_deadlines.due(self._context.wall_clock.now_ms()))
         # The limit may have been lowered. No command can use a longer key then, and it must not hold up the others.
         key_bytes = limits_of(self._context).key_bytes
         commands = ([EXPIRE_FIELDS, b"%d" % database, key] for database, key in due if len(key) <= key_bytes)

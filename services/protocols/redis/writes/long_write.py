@@ -106,7 +106,7 @@ class LongWrite:
 
     def _write(self, interpreter: Interpreter) -> None:
         self._append(encode_command(BeginLarge(self.origin.node)))
-        time_ms, wall_ms = self._node.leader_log.last_time_ms(), self._context.environment.wall_ms()
+        time_ms, wall_ms = self._node.leader_log.last_time_ms(), self._context.wall_clock.now_ms()
         self._wait_applied(self.last_index)
         staged = self._context.parts[Views].open(now_ms=time_ms)
         staged.long_run, staged.interpreter, staged.wall_ms = self._run, interpreter, wall_ms

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.raft.hooks import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
 from mufakat_server.services.protocols.redis.client_state import waiters
 from mufakat_server.services.protocols.redis.client_state.subscription_table import SubscriptionTable
 from tests.helpers import eventually
@@ -159,7 +159,7 @@ async def test_an_element_in_a_snapshot_serves_a_blocked_client(redis, client, p
 
 
 async def test_a_node_without_a_leader_unblocks_its_clients_with_an_error(redis, popper):
-    redis.cluster.replica("node2").tell(LEADERLESS_TOPIC, NoLeader("no leader"))
+    redis.cluster.replica("node2").tell(UNAVAILABLE_TOPIC, NoLeader("no leader"))
 
     assert (await popper.heard()).startswith("LOADING")
 
@@ -171,7 +171,7 @@ async def test_a_node_without_a_leader_does_not_report_a_timeout(redis):
     blocked = await block(redis, "node2", "BLPOP", "jobs", 0.05)
     await eventually(lambda: replica.read_rounds, within_s=10)
 
-    replica.tell(LEADERLESS_TOPIC, NoLeader("no leader"))
+    replica.tell(UNAVAILABLE_TOPIC, NoLeader("no leader"))
     replica.behind.set()
 
     assert (await blocked.heard()).startswith("LOADING")

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader, Stopping
-from mufakat_server.raft.hooks import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.protocols.redis.client_state import subscription_table
@@ -152,7 +152,7 @@ async def test_a_node_that_misses_messages_disconnects_subscribers_but_not_senti
         with replica.behind_a_snapshot():
             pass
     else:
-        replica.tell(LEADERLESS_TOPIC, NoLeader("no leader"))
+        replica.tell(UNAVAILABLE_TOPIC, NoLeader("no leader"))
 
     assert await subscriber.reader.read() == b""
     assert await sentinel("PING") == [b"pong", b""]

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.raft.hooks import LEADERLESS_TOPIC
+from mufakat_server.raft.hooks import UNAVAILABLE_TOPIC
 from mufakat_server.services.protocols.redis.client_state import tracking
 from mufakat_server.services.protocols.redis.client_state.tracking import Tracking
 from mufakat_server.services.protocols.redis.commands.server.client_tracking import forget as forget_all
@@ -95,7 +95,7 @@ async def test_a_key_that_a_transaction_reads_and_changes_is_invalidated(keeper)
 
 async def test_a_snapshot_and_the_loss_of_the_leader_invalidate_all_keys(redis, keeper):
     node = redis.cluster.replica("node1")
-    node.tell(LEADERLESS_TOPIC, NoLeader("no leader is known"))
+    node.tell(UNAVAILABLE_TOPIC, NoLeader("no leader is known"))
     assert forget() == await keeper.heard()
 
     await keeper("GET", "a")

@@ -59,7 +59,7 @@ def _server(session: Session) -> Fields:
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
-        "server_time_usec": context.environment.wall_us(),
+        "server_time_usec": context.wall_clock.now_us(),
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86_400,
     }

@@ -1,0 +1,1 @@
+"""Finds sick nodes by comparing each node with its peers. DESIGN.md explains the model."""

@@ -1,0 +1,272 @@
+"""Exchanges this node's measurements with its peers, and applies the verdict to its replicas.
+
+A quiet node sends a report every two seconds, within a pulse. Any unusual delay starts an *examination*, in which all
+nodes measure closely and report many times per second. It ends when no node is slow.
+"""
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.wire import WireError, pack_known, unpacker
+
+from ..core.types import NodeId
+from ..hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, CURRENT_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC
+from ..leadership import leave_to_healthy
+from ..node import RaftNode
+from ..transport.peers import Peers
+from .examination import TICK_MS, Examination
+from .figures import WINDOW_SECONDS, Figures, Report
+from .verdict import STUCK_MS, Group, Verdict, symptoms
+from .wall_clock import WRONG_MS, WallClock
+
+#: The intervals of the reports without and with an examination, and of the verdicts in an examination.
+QUIET_REPORT_MS, REPORT_MS, VERDICT_MS = 2_000, 50, 250
+#: A peer's figures, and its request for an examination, count for this long.
+FRESH_MS = 1_500
+#: If an examination finds no sick node, the delay that it has seen is normal for this long.
+NORMAL_MS = 60_000
+#: Pauses of this total length between two quiet reports start an examination.
+PAUSED_MS_MAX = 400
+#: A peer is unsteady while it was lost this many times within this time.
+LOSSES_WITHIN_MS = {2: 10_000, 4: 150_000}
+#: Losses within this time are one event, because two nodes have several connections.
+SAME_LOSS_MS = 1_500
+#: A leader accepts no writes during a transfer, so it waits this long before it tries again.
+TRANSFER_PAUSE_MS = 10_000
+
+logger = get_logger("raft.health")
+_unpack_report = unpacker(Report)
+
+
+@dataclass(slots=True)
+class _Peer:
+    #: The last figures on the current connection, and the time of their arrival.
+    figures: Figures | None = None
+    heard_ms: int = 0
+    losses_ms: deque[int] = field(default_factory=lambda: deque(maxlen=max(LOSSES_WITHIN_MS)))
+
+    def is_unsteady(self, now_ms: int) -> bool:
+        losses = self.losses_ms
+        return any(len(losses) >= count and now_ms - losses[-count] < ms for count, ms in LOSSES_WITHIN_MS.items())
+
+
+class Monitor:
+    """Updates `verdict` and `clock`. Create it before the links and the replicas start.
+
+    Args:
+        margin_ms: a disk or a link is never slow because of a shorter delay.
+        transfers: False if a sick leader keeps its role.
+        cpu_s: returns the processor time of this process.
+    """
+
+    def __init__(
+        self, links: Peers, verdict: Verdict, clock: WallClock, *, margin_ms: int, transfers: bool,
+        cpu_s: Callable[[], float],
+    ) -> None:  # fmt: skip
+        self._links, self._verdict, self._clock = links, verdict, clock
+        self._margin_ms, self._transfers, self._cpu_s = margin_ms, transfers, cpu_s
+        self._id = links.identity.node
+        self._replicas = tuple(links.nodes.values())
+        # Unlike `RaftNode.now_ms`, this clock includes the time that a simulation skips.
+        self._now_ms = clock.steady_ms
+        self._peers: dict[NodeId, _Peer] = defaultdict(_Peer)
+        self._transits_ms: dict[NodeId, int] = {}
+        self._examination: Examination | None = None
+        #: The end of this node's own request for an examination, and the end of all requests.
+        self._wanted_until_ms = self._examined_until_ms = 0
+        self._report_due_ms = self._verdict_due_ms = 0
+        self._normal_ms = self._normal_until_ms = 0
+        self._paused_ms = 0
+        self._transfer_due_ms: dict[str, int] = {}
+        self._logged: dict[NodeId, str] = {}
+        self._members: set[NodeId] = set()
+        self._on_configuration()
+        links.on_report, links.on_connected = self._on_report, self._report
+        verdict.listeners.append(self._on_verdict)
+        for replica in self._replicas:
+            replica.on_pulse(partial(self._on_pulse, replica))
+            replica.subscribe(CONFIGURATION_TOPIC, self._on_configuration)
+            replica.subscribe(CURRENT_TOPIC, self._report)
+            replica.subscribe(CLOSED_TOPIC, self._report)
+        # All replicas share the process and its links, so they all get these events.
+        self._replicas[0].subscribe(PEER_LOST_TOPIC, self._on_lost)
+        self._replicas[0].subscribe(PAUSED_TOPIC, self._on_pause)
+
+    # Reasons for an examination
+
+    def _on_pulse(self, replica: RaftNode) -> None:
+        core, now_ms = replica.core, self._now_ms()
+        if core.timeouts.was_delayed or (replica.disk.waiting and _write_age_ms(replica) > STUCK_MS // 6):
+            core.timeouts.was_delayed = False
+            self._request_examination(now_ms)
+        if self._examination is None and (self._clock.was_set() or now_ms >= self._report_due_ms):
+            self._paused_ms = 0
+            if writes_ms := sorted(self._take_writes_ms()):
+                self._on_delay(writes_ms[len(writes_ms) // 2], now_ms)
+            self._report()
+            if self._verdict.sick or self._clock.symptoms(self._id):
+                self._judge(now_ms)
+
+    def _on_pause(self, pause_ms: int) -> None:
+        self._paused_ms += pause_ms
+        if self._paused_ms > PAUSED_MS_MAX:
+            self._paused_ms = 0
+            self._request_examination(self._now_ms())
+
+    def _on_lost(self, name: NodeId) -> None:
+        peer, now_ms = self._peers[name], self._now_ms()
+        figures, peer.figures = peer.figures, None
+        # The peer may return with another monotonic clock.
+        self._transits_ms.pop(name, None)
+        if figures and figures.is_serving and not (peer.losses_ms and now_ms - peer.losses_ms[-1] < SAME_LOSS_MS):
+            peer.losses_ms.append(now_ms)
+            if peer.is_unsteady(now_ms):
+                self._request_examination(now_ms)
+
+    def _on_delay(self, delay_ms: int, now_ms: int) -> None:
+        if delay_ms > self._margin_ms + (self._normal_ms if now_ms < self._normal_until_ms else 0):
+            self._request_examination(now_ms)
+
+    def _request_examination(self, now_ms: int) -> None:
+        self._wanted_until_ms = now_ms + 1000 * WINDOW_SECONDS
+        self._examine(self._wanted_until_ms, now_ms)
+
+    # The examination
+
+    def _examine(self, until_ms: int, now_ms: int) -> None:
+        self._examined_until_ms = max(self._examined_until_ms, until_ms)
+        if self._examination is None and self._links.links:
+            self._examination = Examination(self._margin_ms, self._replicas[0].now_ms(), round(1000 * self._cpu_s()))
+            self._report_due_ms = now_ms
+            asyncio.get_running_loop().call_later(TICK_MS / 1000, self._on_tick, self._examination)
+
+    def _on_tick(self, examination: Examination) -> None:
+        if self._replicas[0].closed is not None:
+            return
+        now_ms = self._now_ms()
+        backlog_bytes = min((each.unsent_bytes for each in self._links.links.values() if each.connected), default=0)
+        cpu_ms = round(1000 * self._cpu_s())
+        examination.on_tick(self._replicas[0].now_ms(), cpu_ms, self._take_writes_ms(), backlog_bytes)
+        if now_ms >= self._report_due_ms:
+            self._report()
+        if now_ms >= self._verdict_due_ms:
+            self._judge(now_ms)
+        if now_ms < self._examined_until_ms or self._verdict.avoided:
+            asyncio.get_running_loop().call_later(TICK_MS / 1000, self._on_tick, examination)
+        else:
+            self._examination = None
+            self._normal_ms, self._normal_until_ms = examination.usual_delay_ms(), now_ms + NORMAL_MS
+
+    def _take_writes_ms(self) -> list[int]:
+        writes_ms: list[int] = []
+        for replica in self._replicas:
+            if latest := replica.disk.latest_seconds:
+                writes_ms += [round(1000 * each) for each in latest]
+                latest.clear()
+        return writes_ms
+
+    # Reports
+
+    def _figures(self, now_ms: int) -> Figures:
+        is_serving = all([each.is_current and each.closed is None for each in self._replicas])
+        if (found := self._examination) is None:
+            return Figures(is_serving)
+        unsteady = tuple([name for name, peer in self._peers.items() if peer.losses_ms and peer.is_unsteady(now_ms)])
+        write_age_ms = max(map(_write_age_ms, self._replicas))
+        return Figures(
+            is_serving, write_age_ms, found.disk, found.pauses, found.round_trips, found.is_saturated, unsteady
+        )
+
+    def _report(self, _: object = None) -> None:
+        now_ms, examination = self._now_ms(), self._examination
+        self._report_due_ms = now_ms + (QUIET_REPORT_MS if examination is None else REPORT_MS)
+        report = Report(
+            steady_ms=now_ms,
+            wall_ms=self._clock.own_us() // 1000,
+            agreed_ms=self._clock.agreed_ms(),
+            transits_ms=self._transits_ms,
+            late_ms=0 if examination is None else examination.late_ms(self._replicas[0].now_ms()),
+            wants_examination=now_ms < self._wanted_until_ms or bool(self._verdict.avoided),
+            figures=self._figures(now_ms),
+        )
+        self._links.send_report(pack_known(report))
+
+    def _on_report(self, name: NodeId, body: bytes) -> None:
+        try:
+            report: Report = _unpack_report(body)
+        except WireError:
+            return
+        peer, now_ms = self._peers[name], self._now_ms()
+        is_first = peer.figures is None
+        peer.figures, peer.heard_ms = report.figures, now_ms
+        transit_ms = self._transits_ms[name] = now_ms - report.steady_ms
+        if report.wants_examination:
+            self._examine(now_ms + FRESH_MS, now_ms)
+        round_trip_ms = WRONG_MS
+        if is_first:
+            self._report()
+        elif self._id in report.transits_ms:
+            round_trip_ms = max(0, transit_ms + report.transits_ms[self._id])
+            if self._examination is None:
+                self._on_delay(round_trip_ms, now_ms)
+            else:
+                self._examination.on_round_trip(name, round_trip_ms, report.late_ms, self._replicas[0].now_ms())
+        if name in self._members:
+            self._clock.on_report(name, report, now_ms, round_trip_ms)
+
+    def _on_configuration(self, _: object = None) -> None:
+        self._members = {name for each in self._replicas for name in each.configuration.members}
+        self._clock.keep(self._members)
+
+    # The verdict and its consequences
+
+    def _judge(self, now_ms: int) -> None:
+        self._verdict_due_ms = now_ms + VERDICT_MS
+        figures = {self._id: self._figures(now_ms)}
+        for name, link in self._links.links.items():
+            peer = self._peers[name]
+            if link.connected and (peer.figures is None or now_ms - peer.heard_ms < FRESH_MS):
+                figures[name] = peer.figures or Figures()
+        groups = self._groups()
+        found = [each for group in groups for each in symptoms(group, figures, self._margin_ms)]
+        found += [each for each in self._clock.symptoms(self._id) if each.node in (self._id, *self._transits_ms)]
+        self._verdict.update(found, groups, now_ms)
+        # Without a current symptom, a transfer would gain nothing.
+        is_slow = any(each.node == self._id and each.cause != "wrong_clock" for each in found)
+        if self._transfers and is_slow and self._verdict.is_avoided:
+            self._give_up_leadership(figures, now_ms)
+
+    def _groups(self) -> list[Group]:
+        """Returns one group for each set of members. With two leaders, both ends of a slow link would be sick. The
+        group with read leases is preferred, because only its writes wait for a follower."""
+        replicas = sorted(self._replicas, key=lambda each: (each.config.core.lease_ms, each.group))
+        by_members = {(each.configuration.members, each.configuration.voters): each.leader for each in replicas}
+        return [Group(members, voters, leader) for (members, voters), leader in by_members.items()]
+
+    def _give_up_leadership(self, figures: Mapping[NodeId, Figures], now_ms: int) -> None:
+        healthy = {name for name, each in figures.items() if each.is_serving} - self._verdict.avoided
+        for replica in self._replicas:
+            if now_ms >= self._transfer_due_ms.get(replica.group, 0) and (to := leave_to_healthy(replica, healthy)):
+                self._transfer_due_ms[replica.group] = now_ms + TRANSFER_PAUSE_MS
+                logger.warning("this node is sick, and transfers its leadership", group=replica.group, to=to)
+
+    def _on_verdict(self) -> None:
+        verdict = self._verdict
+        for replica in self._replicas:
+            replica.core.avoided = verdict.avoided
+            replica.stuck_reason = verdict.sick[self._id].problem if self._id in verdict.stuck else ""
+        before, self._logged = self._logged, {name: each.cause for name, each in verdict.sick.items()}
+        for name, each in verdict.sick.items():
+            if before.get(name) != each.cause:
+                logger.warning(each.problem, evidence=each.evidence, advice=each.advice)
+        for name in sorted(before.keys() - verdict.sick.keys()):
+            logger.info(f"{name} is no longer sick")
+
+
+def _write_age_ms(replica: RaftNode) -> int:
+    since_ms = replica.core.oldest_persist_ms
+    return 0 if since_ms is None else replica.deadlines.awake_ms(since_ms)

@@ -1,0 +1,147 @@
+"""Compares each node with its peers, and decides which nodes are sick. This module does no I/O.
+
+`symptoms` looks at one moment. `Verdict` adds the hysteresis. A wrong verdict costs speed, but never safety.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+
+from ..core.quorum import quorum_size
+from ..core.types import NodeId
+from .figures import Figures, Level
+from .sickness import CAUSES, Cause, Sickness
+
+#: A node is slow if its delay exceeds this multiple of its peers' delay by a margin.
+RATIO = 3
+#: The margin for pauses, in milliseconds per second. Rarer pauses leave most requests as fast as before.
+PAUSES_MARGIN_MS = 400
+#: A disk is stuck if a write has waited for this long.
+STUCK_MS = 3_000
+#: A verdict outlasts its symptom by this time. A stuck node rejects its clients, so that verdict ends sooner.
+HOLD_MS, STUCK_HOLD_MS = 10_000, 1_000
+#: The time doubles with each relapse within `RELAPSE_MS`, up to this factor.
+HOLD_FACTOR_MAX = 32
+RELAPSE_MS = 600_000
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    members: Sequence[NodeId]
+    voters: Sequence[NodeId]
+    leader: NodeId
+
+    def is_majority(self, nodes: Collection[NodeId]) -> bool:
+        return sum(each in nodes for each in self.voters) >= quorum_size(len(self.voters))
+
+
+def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) -> Iterator[Sickness]:
+    """Yields the symptoms of the group's members. `figures` has the reachable nodes. An older release has the default
+    figures, which show no symptom."""
+    for node in group.members:
+        peers = {each: figures[each] for each in group.voters if each != node and each in figures}
+        if group.is_majority([name for name, each in peers.items() if node in each.unsteady]):
+            yield Sickness(node, "unstable_connection")
+        if (own := figures.get(node)) is None:
+            continue
+        if own.write_age_ms >= STUCK_MS and any(own.write_age_ms > RATIO * _write_ms(it) for it in peers.values()):
+            yield Sickness(node, "stuck_disk", own.write_age_ms)
+        peers = {name: each for name, each in peers.items() if each.is_serving and each.write_age_ms < STUCK_MS}
+        if own.is_serving and group.is_majority(peers):
+            for cause, own_ms, peers_ms in _delays(group, node, own, peers):
+                if own_ms > RATIO * peers_ms + (PAUSES_MARGIN_MS if cause == "slow_processor" else margin_ms):
+                    yield Sickness(node, cause, own_ms, peers_ms)
+
+
+def _write_ms(figures: Figures) -> int:
+    return max(figures.write_age_ms, (figures.disk or Level()).worst)
+
+
+def _delays(
+    group: Group, node: NodeId, own: Figures, peers: Mapping[NodeId, Figures]
+) -> Iterator[tuple[Cause, int, int]]:
+    """Yields each known delay of `node`, and the same delay of the best majority without it."""
+    quorum = quorum_size(len(group.voters))
+    if own.pauses and (known := sorted(each.pauses.worst for each in peers.values() if each.pauses)):
+        yield "slow_processor", own.pauses.usual, known[:quorum][-1]
+    if own.disk and (known := sorted(each.disk.worst for each in peers.values() if each.disk)):
+        yield "slow_disk", own.disk.usual, known[:quorum][-1]
+    everyone = {**peers, node: own}
+
+    def links(of: NodeId, value: Callable[[Level], int]) -> dict[NodeId, int]:
+        """Each end of a link sees mostly the delays of its incoming messages, so the higher value counts."""
+        ends = {name: (everyone[of].round_trips.get(name), each.round_trips.get(of)) for name, each in peers.items()}
+        return {name: max(value(one), value(other)) for name, (one, other) in ends.items() if one and other}
+
+    def commit_ms(round_trips: Mapping[NodeId, int]) -> list[int]:
+        """Returns the round trip that a leader with these links would need for a commit, if it is known."""
+        return sorted([0, *round_trips.values()])[quorum - 1 : quorum]
+
+    own_links = links(node, attrgetter("usual"))
+    commits_ms = {name: ms for name in peers for ms in commit_ms(links(name, attrgetter("worst")))}
+    if group.leader in own_links and group.leader in commits_ms:
+        yield "slow_network", own_links[group.leader], commits_ms[group.leader]
+    elif commits_ms and not own.is_saturated:
+        for own_ms in commit_ms(own_links):
+            yield "slow_network", own_ms, min(commits_ms.values())
+
+
+@dataclass(slots=True)
+class _Episode:
+    sickness: Sickness
+    hold_factor: int
+    until_ms: int
+
+
+class Verdict:
+    """One node's opinion of all nodes, including itself."""
+
+    def __init__(self, node: NodeId) -> None:
+        self._node = node
+        self.sick: dict[NodeId, Sickness] = {}
+        #: The sick nodes that delay requests. They lose their leases, their leadership and their clients.
+        self.avoided: frozenset[NodeId] = frozenset()
+        #: The avoided nodes that make no progress at all.
+        self.stuck: frozenset[NodeId] = frozenset()
+        #: Called whenever a node becomes sick or recovers, or its cause changes.
+        self.listeners: list[Callable[[], None]] = []
+        self._episodes: dict[tuple[NodeId, Cause], _Episode] = {}
+
+    @property
+    def is_avoided(self) -> bool:
+        """True if the clients of this node should use another one."""
+        return self._node in self.avoided
+
+    def update(self, found: Iterable[Sickness], groups: Collection[Group], now_ms: int) -> None:
+        """Records the current symptoms, and ends the verdicts whose time is over."""
+        members = {node for group in groups for node in group.members}
+        for key, episode in tuple(self._episodes.items()):
+            if episode.sickness.node not in members or now_ms >= episode.until_ms + RELAPSE_MS:
+                del self._episodes[key]
+        avoided = set(self.avoided)
+        for sickness in found:
+            if sickness.cause != "wrong_clock":
+                if sickness.cause != "stuck_disk" and not _is_spare(sickness.node, avoided, groups):
+                    continue
+                avoided.add(sickness.node)
+            self._extend(sickness, now_ms)
+        current = [each.sickness for each in self._episodes.values() if now_ms < each.until_ms]
+        current.sort(key=lambda each: (each.node, -[*CAUSES].index(each.cause)))
+        before, self.sick = self.sick, {each.node: each for each in current}
+        self.avoided = frozenset(each.node for each in current if each.cause != "wrong_clock")
+        self.stuck = frozenset(each.node for each in current if each.cause == "stuck_disk")
+        if [each.problem for each in before.values()] != [each.problem for each in self.sick.values()]:
+            for listener in self.listeners:
+                listener()
+
+    def _extend(self, sickness: Sickness, now_ms: int) -> None:
+        factor, key = 1, (sickness.node, sickness.cause)
+        if (last := self._episodes.get(key)) is not None:
+            factor = last.hold_factor if now_ms < last.until_ms else min(2 * last.hold_factor, HOLD_FACTOR_MAX)
+        hold_ms = STUCK_HOLD_MS if sickness.cause == "stuck_disk" else HOLD_MS
+        self._episodes[key] = _Episode(sickness, factor, now_ms + factor * hold_ms)
+
+
+def _is_spare(node: NodeId, avoided: set[NodeId], groups: Iterable[Group]) -> bool:
+    """Returns True if a group of `node` has a majority without it and without the nodes that are already avoided."""
+    return any(each.is_majority({*each.voters} - avoided - {node}) for each in groups if node in each.members)
