@@ -20,7 +20,7 @@ PAUSES_MARGIN_MS = 400
 STUCK_MS = 3_000
 #: A verdict outlasts its symptom by this time. A stuck node rejects its clients, so that verdict ends sooner.
 HOLD_MS, STUCK_HOLD_MS = 10_000, 1_000
-#: The time doubles with each relapse within `RELAPSE_MS`, up to this factor.
+#: `HOLD_MS` doubles with each relapse within `RELAPSE_MS`, up to this factor.
 HOLD_FACTOR_MAX = 32
 RELAPSE_MS = 600_000
 
@@ -138,8 +138,8 @@ class Verdict:
         factor, key = 1, (sickness.node, sickness.cause)
         if (last := self._episodes.get(key)) is not None:
             factor = last.hold_factor if now_ms < last.until_ms else min(2 * last.hold_factor, HOLD_FACTOR_MAX)
-        hold_ms = STUCK_HOLD_MS if sickness.cause == "stuck_disk" else HOLD_MS
-        self._episodes[key] = _Episode(sickness, factor, now_ms + factor * hold_ms)
+        hold_ms = STUCK_HOLD_MS if sickness.cause == "stuck_disk" else factor * HOLD_MS
+        self._episodes[key] = _Episode(sickness, factor, now_ms + hold_ms)
 
 
 def _is_spare(node: NodeId, avoided: set[NodeId], groups: Iterable[Group]) -> bool:

@@ -198,9 +198,8 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
         stack.enter_context(seeded_random(seed))
         world = stack.enter_context(open_world(_World(seed, nodes=nodes)))
         now_s = (now or NOW).timestamp()
+        world.set_date(now_s)
         clock = stack.enter_context(clocks_of(world, now_s))
-        for node in world.nodes.values():
-            node.wall_beginning_us = round(now_s * 1_000_000) - node.clock.boottime_us(world.loop.now_us)
         stack.enter_context(threads_of(world))
         Skipping(world)
         cluster = WorldCluster(world, clock)

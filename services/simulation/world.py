@@ -61,6 +61,8 @@ SECRET = "a secret of the world's own nodes"
 RUN_SECONDS_MAX = 3_600.0
 #: Maximum number of lines in `World.story`, the event log.
 STORY_MAX = 10_000
+#: A node reports a change of its wall clock at its next pulse, which is within this time.
+DATE_US = 400_000
 
 
 class WorldFailed(AssertionError):
@@ -139,6 +141,12 @@ class World:
     def sleep(self, seconds: float) -> None:
         """Advances the time."""
         self.loop.run_for(round(seconds * 1_000_000))
+
+    def set_date(self, unix_s: float) -> None:
+        """Sets all wall clocks. Returns when they show `unix_s`, and the nodes have told each other of the change."""
+        for node in self.nodes.values():
+            node.wall_beginning_us = round(unix_s * 1_000_000) - DATE_US - node.clock.boottime_us(self.loop.now_us)
+        self.loop.run_for(DATE_US)
 
     def until(self, holds: Callable[[], bool], within_s: float, what: str) -> None:
         """Advances the time in steps of 5 ms until `holds()` is true. Raises `WorldFailed` after `within_s`."""

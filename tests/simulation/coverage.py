@@ -1,13 +1,16 @@
 """Coverage counters for faults, client behaviours and rare situations. A long campaign fails if one stays at zero."""
 
+from mufakat_server.raft.health.sickness import CAUSES
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
 from tests.simulation.busy_host import COUNTERS
 from tests.simulation.mixed.jobs import POPS
-from tests.simulation.plan import BEHAVIOURS, FAULT_WEIGHTS, SPEED_FAULTS
+from tests.simulation.plan import BEHAVIOURS, FAULT_WEIGHTS, SICKNESSES, SPEED_FAULTS
 from tests.simulation.transaction_clients import READS
 
 FAULTS: tuple[str, ...] = (
     *(f"fault: {kind}" for kind in (*FAULT_WEIGHTS, *SPEED_FAULTS)),
+    *(f"sickness: {kind}" for kind in SICKNESSES),
+    "fault: wrong_verdict",
     *COUNTERS,
     "fault: a connection broke in silence",
     "fault: a piece arrived in two",
@@ -56,6 +59,8 @@ MEETINGS: tuple[str, ...] = (
 )
 SITUATIONS: tuple[str, ...] = (
     *(f"client {manner}" for manner in BEHAVIOURS),
+    *(f"sick: {cause.replace('_', ' ')}" for cause in CAUSES),
+    "log: this node is sick, and transfers its leadership",
     "a patient client had no answer",
     "a wait for cache was answered",
     "a wait for lock was answered",

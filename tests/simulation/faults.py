@@ -10,9 +10,11 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
+from mufakat_server.raft.health import monitor
+from mufakat_server.raft.health.sickness import Sickness
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Host, Link
@@ -52,6 +54,17 @@ def frames_lost(run: Run) -> AbstractContextManager[object]:
     return patch.object(Forwarder, "_send_frame", send_or_lose)
 
 
+def misjudged(run: Run) -> AbstractContextManager[object]:
+    """Within this context, nodes see `Faults.false_symptoms`."""
+    real = monitor.symptoms
+
+    def symptoms(*arguments: Any) -> list[Sickness]:
+        false = run.nemesis.false_symptoms.get(run.world.loop.process.name) if run.phase == "faults" else None
+        return [*real(*arguments), *filter(None, [false])]
+
+    return patch.object(monitor, "symptoms", symptoms)
+
+
 class Faults:
     def __init__(self, run: Run, plan: Plan) -> None:
         self._run = run
@@ -63,6 +76,8 @@ class Faults:
         self._chosen: list[Node] = []
         #: If True, no new fault starts.
         self._stopped = False
+        #: The symptom that each of these nodes sees in addition to the real ones.
+        self.false_symptoms: dict[str, Sickness] = {}
         #: Time of the stop signal, by node name and boot number.
         self._told_us: dict[tuple[str, int], int] = {}
 
@@ -168,6 +183,31 @@ class Faults:
         node.process.busy_until_us = self._world.loop.now_us + round(seconds * 1_000_000)
         return _nothing
 
+    def _throttled(self) -> None:
+        """Stops a node for 80 of every 100 ms until the faults end, as a CPU limit does."""
+        node = self._random.choice((self._any, self._leader))()
+        self._tell(f"{node.name} is throttled")
+
+        def pause() -> None:
+            if not self._stopped:
+                self._after(0.1, pause)
+                if node.process is not None:
+                    node.process.busy_until_us = max(node.process.busy_until_us, self._world.loop.now_us + 80_000)
+
+        pause()
+
+    def _wrong_verdict(self) -> Undo:
+        """Makes some nodes believe that a node is sick."""
+        node = self._random.choice((self._any, self._leader))()
+        sickness = Sickness(node.name, self._random.choice(("stuck_disk", "slow_network")))
+        judges = [name for name in self._world.nodes if self._random.random() < 0.7]
+        self._tell(f"{judges} believe: {sickness.problem}")
+        self.false_symptoms.update(dict.fromkeys(judges, sickness))
+        for name in judges:
+            for replica in context.nodes.values() if (context := self._world.nodes[name].context) else ():
+                replica.core.timeouts.was_delayed = True
+        return self._undo_by("no more: wrong verdicts", self.false_symptoms.clear)
+
     # Implementation of `busy_host.Host`
 
     def pause(self, name: str, length_us: int, *, only_leader: bool) -> None:
@@ -247,6 +287,10 @@ class Faults:
     def _lossy(self) -> Undo:
         return self._change("the network loses bytes", self._world.network.links(), "loss_permille", 100, 0)
 
+    def _lossy_links(self) -> Undo:
+        node = self._random.choice((self._any, self._leader))()
+        return self._change(f"the way to {node.name} loses bytes", self._ways_to(node), "loss_permille", 100, 0)
+
     def _slow_links(self) -> Undo:
         node = self._any()
         slow_us, normal_us = (20_000, 200_000), self._plan.delay_us
@@ -306,6 +350,11 @@ class Faults:
         rate = 1000 + self._random.randint(-drift, drift)
         node.clock_runs_at(rate)
         return lambda: node.clock_runs_at(1000)
+
+    def _wrong_clock(self) -> None:
+        node, seconds = self._random.choice((self._any, self._leader))(), self._random.choice((-30, -7, 7, 30))
+        self._tell(f"the wall clock of {node.name} is set by {seconds} s")
+        node.wall_beginning_us += seconds * 1_000_000
 
     def _clock_stops(self) -> Undo:
         """Stops the clocks of a node for 5 ms, too short to affect leases. A longer stop would be unbounded drift."""

@@ -23,13 +23,13 @@ RESTART_S = (0.1, 0.8)
 EXCUSE_LATE_RESPONSE = frozenset({
     "kill", "kill_leader", "stop", "stop_leader", "power_off", "power_off_all", "freeze", "freeze_leader", "suspend",
     "cut_clients", "reset_connections", "lossy", "clock_drifts", "clock_stops", "clock_jumps", "busy",
-    "few_descriptors", "lost_disk", "other_lease",
+    "few_descriptors", "lost_disk", "other_lease", "throttled",
 })  # fmt: skip
 AFTER_US = 3_000_000
 #: Faults that excuse a slow shutdown.
 EXCUSE_SLOW_STOP = frozenset({
     "freeze", "freeze_leader", "suspend", "busy", "slow_disk", "worn_disk", "hang_disk", "thin_lines", "clock_stops",
-    "clock_jumps",
+    "clock_jumps", "throttled",
 })  # fmt: skip
 #: Longest allowed shutdown. It covers the final proposals, a leadership transfer, and incomplete request bodies.
 STOP_US_MAX = 5_500_000
@@ -64,6 +64,11 @@ class Nemesis(Faults):
             self._delay_all(plan.duration_s + plan.sleep_s)
         if plan.sleep_s:
             self._after(plan.duration_s * Random(f"sleep {plan.seed}").uniform(0.2, 0.7), self._host_sleeps)
+        if plan.sickness:
+            self._chosen = []
+            getattr(self, "_" + plan.sickness)()
+            world.count(f"sickness: {plan.sickness}")
+            self._meet(plan.sickness, plan.duration_s + plan.sleep_s)
         if self._plan.late_us:
             self._delay_a_follower()
         if self._plan.faults:
@@ -235,13 +240,13 @@ class Nemesis(Faults):
         if not self._stopped:
             undo()
 
-    def _meet(self, kind: str) -> list[list[int | None]]:
+    def _meet(self, kind: str, length_s: float = 0.0) -> list[list[int | None]]:
         """Records which nodes this fault may delay, and returns the new intervals."""
         now_us = self._world.loop.now_us
         self._hit.update([node.name for node in self._chosen] if kind in CONFINED else self._world.nodes)
         for node in self._chosen:
             if kind in EXCUSE_SLOW_STOP:
-                until_us = now_us + round(2 * self._plan.fault_length_s * 1_000_000) + AFTER_US
+                until_us = now_us + round((length_s or 2 * self._plan.fault_length_s) * 1_000_000) + AFTER_US
                 self._delayed_us[node.name] = max(self._delayed_us[node.name], until_us)
         if kind not in EXCUSE_LATE_RESPONSE:
             return []

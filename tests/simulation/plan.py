@@ -55,6 +55,10 @@ CONFINED = frozenset({
 SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
 #: Share of the seeds in which all nodes are suspended together, and the choices for the length of that sleep.
 SLEEP_SHARE, SLEEPS_S = 0.2, (1.0, 3.0, 6.0)
+#: Faults that last for the whole fault phase, so that the nodes find them, and the share of the seeds with one.
+SICKNESSES, SICK_SHARE = ("hang_disk", "slow_disk", "slow_links", "lossy_links", "throttled", "wrong_clock"), 0.3
+#: Share of the seeds in which nodes get arbitrary verdicts. Safety must not depend on a verdict.
+MISJUDGED_SHARE = 0.2
 #: Share of the seeds with frequent clock jumps.
 JUMPS_SHARE = 0.15
 #: Share of the seeds in which requests have deadlines (`raft.requests.deadlines`).
@@ -228,6 +232,7 @@ class Plan(SimpleNamespace):
         if group == PAYLOADS:
             self._keep_payloads_on_disk()
         self._draw_host(seed)
+        self._draw_sickness(may_last=group not in MODES)
 
     @property
     def all_clients(self) -> int:
@@ -343,6 +348,19 @@ class Plan(SimpleNamespace):
             self.load, self.sleep_s = None, 0.0
             self.faults.pop("clock_jumps", None)
         settings["MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS"] = "5000" if adapts else "0"
+
+    def _draw_sickness(self, *, may_last: bool) -> None:
+        random = Random(f"plan {self.seed}, sickness")
+        #: One of `SICKNESSES`, or empty.
+        self.sickness = ""
+        if self.node_count < 3 or self.load or (self.mix and self.mix.is_calm):
+            return
+        if random.random() < MISJUDGED_SHARE:
+            self.faults["wrong_verdict"] = 1 + sum(self.faults.values()) // 2
+        if may_last and random.random() < SICK_SHARE:
+            self.sickness, self.duration_s = random.choice(SICKNESSES), 9.0
+            # A node is sick only while the others are healthy, so other faults must be rare.
+            self.fault_gap_s, self.think_s = 3.0, max(self.think_s, 0.1)
 
     def _draw_extras(self, seed: int) -> None:
         """Draws further choices from separate generators, so that adding one does not change the choices above."""

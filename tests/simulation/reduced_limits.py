@@ -8,6 +8,7 @@ from importlib import import_module
 from typing import Any
 from unittest.mock import patch
 
+from mufakat_server.raft.health import monitor, verdict
 from mufakat_server.raft.requests import flow_control
 from mufakat_server.raft.snapshots.snapshotter import Snapshotter
 from mufakat_server.raft.transport import client
@@ -49,6 +50,9 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
         (flow_control, "QUOTA", alone_max),
         (flow_control, "CONTENDED_QUOTA", beside_max),
         (staging, "SLICE_STEPS", plan.slice_steps),
+        (verdict, "HOLD_MS", 500),
+        (verdict, "HOLD_FACTOR_MAX", 2),
+        (monitor, "LOSSES_WITHIN_MS", {2: 3_000}),
         # Scripts pause and time out by the CPU clock, which would make a run depend on the host.
         (time, "thread_time", lambda: 0.0),
     ]

@@ -37,7 +37,7 @@ from tests.simulation.cache_history import Record as CacheRecord
 from tests.simulation.cache_scenarios import TRIALS as CACHE_TRIALS
 from tests.simulation.client import Client
 from tests.simulation.collection_clients import CollectionClient, CollectionProbe, CollectionRecord, check_collections
-from tests.simulation.faults import frames_lost
+from tests.simulation.faults import frames_lost, misjudged
 from tests.simulation.large_commits import large_commits_counted
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
@@ -69,6 +69,8 @@ START_S = 20.0
 #: Deadlines after healing: for the groups to serve, the clients to finish, leftovers to disappear, the replicas to
 #: converge, pending requests to end, and the nodes to stop.
 SERVE_S, CLIENTS_S, CLEAR_S, EQUAL_S, QUIET_S, STOP_S = 4.0, 60.0, 60.0, 20.0, 5.0, 20.0
+#: Deadline for the verdicts about sick nodes to end.
+RECOVER_S = 12.0
 #: Deadline for all locks to expire. It is longer than the longest TTL.
 LOCKS_CLEAR_S = 8.0
 #: Deadline for restoring or freeing payloads. It is longer than the pause after a failed snapshot.
@@ -184,6 +186,8 @@ class Run:
 
     def _on_log(self, process: str, level: str, event: str, fields: Mapping[str, Any]) -> None:
         World.on_log(self.world, process, level, event, fields)
+        if " is sick: " in event:
+            self.world.count(event.partition(" is ")[2])
         error = fields.get("exc_info")
         if isinstance(error, BaseException):
             self.fail(f"{process} logs: {event}: {error!r}", error)
@@ -223,6 +227,7 @@ class Run:
             self._sleep(self.nemesis.end(plan.ending))
             self.nemesis.silent = ""
             self._heal()
+        self._until(self._none_avoided, RECOVER_S, "no node is sick")
         self.healed_us = world.loop.now_us
         self._sleep(1.0)
         self.is_over = True
@@ -395,6 +400,9 @@ class Run:
                 )
         return "; ".join(shown)
 
+    def _none_avoided(self) -> bool:
+        return not any(node.context.verdict.avoided for node in self.world.nodes.values() if node.context)
+
     def _all_equal(self) -> bool:
         for group in self.plan.groups:
             replicas = [node.context.nodes[group] for node in self.world.nodes.values() if node.context]
@@ -455,7 +463,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     try:
         with (
             captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
-            replicas_checked(run), large_commits_counted(world), frames_lost(run), fixed_version(),
+            replicas_checked(run), large_commits_counted(world), frames_lost(run), fixed_version(), misjudged(run),
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
         ):  # fmt: skip

@@ -1,0 +1,132 @@
+"""Tests how measurements become symptoms, and symptoms become verdicts."""
+
+import pytest
+from msgspec.structs import replace
+
+from mufakat_server.raft.health.examination import TICK_MS, Examination
+from mufakat_server.raft.health.figures import Figures, Level, Series
+from mufakat_server.raft.health.sickness import Sickness
+from mufakat_server.raft.health.verdict import HOLD_MS, RELAPSE_MS, STUCK_HOLD_MS, Group, Verdict, symptoms
+
+MARGIN_MS = 25
+THREE = Group("abc", "abc", "a")
+
+
+def steady(ms):
+    return Level(ms, ms)
+
+
+def figures_of(nodes="abc", slow_links=(), **changes):
+    """Returns healthy figures with the given changes by node. A slow link, such as "ab", takes 150 ms."""
+
+    def of(node):
+        links = {peer: steady(150 if {node + peer, peer + node} & {*slow_links} else 2) for peer in {*nodes} - {node}}
+        return replace(Figures(disk=steady(2), pauses=steady(0), round_trips=links), **changes.get(node, {}))
+
+    return {node: of(node) for node in nodes}
+
+
+def found(figures, group=THREE):
+    return [f"{each.node} {each.cause}" for each in symptoms(group, figures, MARGIN_MS)]
+
+
+SLOW_DISK, PAUSED, STUCK = {"disk": steady(50)}, {"pauses": steady(700)}, {"write_age_ms": 4_000}
+CASES = {
+    "healthy": ({}, []),
+    "slow disk": ({"b": SLOW_DISK}, ["b slow_disk"]),
+    "two slow disks": ({"a": SLOW_DISK, "b": SLOW_DISK}, []),
+    "one slow second": ({"b": {"disk": Level(2, 900)}}, []),
+    "noisy peer": ({"b": SLOW_DISK, "c": {"disk": Level(2, 20)}}, []),
+    "slow while loading": ({"b": {**SLOW_DISK, "is_serving": False}}, []),
+    "needed while another loads": ({"b": SLOW_DISK, "c": {"is_serving": False}}, []),
+    "throttled": ({"a": PAUSED}, ["a slow_processor"]),
+    "all throttled": (dict.fromkeys("abc", PAUSED), []),
+    "300 ms every 2 s": ({"a": {"pauses": steady(300)}}, []),
+    "stuck": ({"b": STUCK}, ["b stuck_disk"]),
+    "two stuck": ({"a": STUCK, "b": STUCK}, ["a stuck_disk", "b stuck_disk"]),
+    "all stuck": (dict.fromkeys("abc", STUCK), []),
+    "distant leader": ({"slow_links": ["ab", "ac"]}, ["a slow_network"]),
+    "saturated leader": ({"slow_links": ["ab", "ac"], "a": {"is_saturated": True}}, []),
+    "distant follower": ({"slow_links": ["ab", "bc"]}, ["b slow_network"]),
+    "slow link to the leader": ({"slow_links": ["ab"]}, ["b slow_network"]),
+    "slow link between followers": ({"slow_links": ["bc"]}, []),
+    "all distant": ({"slow_links": ["ab", "ac", "bc"]}, []),
+    "lost by all": (
+        {"a": {"unsteady": ("b",)}, "b": {"unsteady": ("a", "c")}, "c": {"unsteady": ("b",)}},
+        ["b unstable_connection"],
+    ),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_only_a_node_that_is_clearly_worse_than_its_peers_has_a_symptom(case):
+    options, expected = CASES[case]
+
+    assert found(figures_of(**options)) == expected
+
+
+@pytest.mark.parametrize("group", [THREE, Group("ab", "ab", "a")])
+def test_a_node_that_the_majority_needs_can_be_stuck_but_not_slow(group):
+    assert found(figures_of("ab", ["ab"], b={**SLOW_DISK, **PAUSED}), group) == []
+    assert found(figures_of("ab", b=STUCK), group) == ["b stuck_disk"]
+
+
+def test_two_of_five_nodes_and_a_learner_can_be_slow():
+    figures = figures_of("abcdef", a=SLOW_DISK, b=SLOW_DISK, f=PAUSED)
+
+    assert found(figures, Group("abcdef", "abcde", "c")) == ["a slow_disk", "b slow_disk", "f slow_processor"]
+
+
+def test_an_older_release_counts_as_healthy_but_is_no_standard_for_speed():
+    old = {"b": Figures(), "c": Figures()}
+
+    assert found({**figures_of(a=SLOW_DISK), "c": Figures()}) == ["a slow_disk"]
+    assert found({**figures_of(a=SLOW_DISK), **old}) == []
+    assert found({**figures_of(a=STUCK), **old}) == ["a stuck_disk"]
+
+
+def held_ms(verdict, cause, now_ms):
+    """Shows one symptom, and returns the duration of the verdict."""
+    verdict.update([Sickness("b", cause)], [THREE], now_ms)
+    elapsed_ms = 0
+    while verdict.sick:
+        elapsed_ms += 1_000
+        verdict.update([], [THREE], now_ms + elapsed_ms)
+    return elapsed_ms
+
+
+def test_each_relapse_doubles_a_verdict_unless_it_rejects_clients():
+    slow, stuck, starts_ms = Verdict("a"), Verdict("a"), (0, 50_000, 100_000, 200_000 + RELAPSE_MS)
+
+    assert [held_ms(slow, "slow_disk", each) / HOLD_MS for each in starts_ms] == [1, 2, 4, 1]
+    assert {held_ms(stuck, "stuck_disk", each) for each in starts_ms} == {STUCK_HOLD_MS}
+
+
+def test_a_majority_is_never_slow_and_a_wrong_clock_is_only_reported():
+    verdict, changes = Verdict("a"), []
+    verdict.listeners.append(lambda: changes.append(([*verdict.sick], {*verdict.avoided})))
+
+    for node, cause in (("a", "wrong_clock"), ("b", "slow_disk"), ("b", "slow_disk"), ("c", "slow_network")):
+        verdict.update([Sickness(node, cause)], [THREE], 0)
+
+    assert changes == [(["a"], set()), (["a", "b"], {"b"})]
+
+
+def test_a_delay_is_usual_while_three_of_six_seconds_have_it():
+    series, levels = Series(0.5), []
+    for ms in (90, 1, 80, 1, 70, 1, 1):
+        series.add(ms)
+        levels.append(series.end_second())
+
+    assert [(each.usual, each.worst) for each in levels[3:]] == [(1, 90), (70, 90), (70, 90), (1, 80)]
+
+
+@pytest.mark.parametrize(("cpu_ms", "paused_ms"), [(100, 0), (0, 1000 - 10 * TICK_MS)])
+def test_a_late_event_loop_blames_neither_the_disk_nor_the_network_and_own_work_is_no_pause(cpu_ms, paused_ms):
+    examination = Examination(MARGIN_MS, 0, 0)
+    for tick in range(1, 60):
+        examination.on_round_trip("b", 120, 0, 100 * tick)
+        examination.on_tick(100 * tick, cpu_ms * tick, [120], 0)
+
+    assert examination.pauses.usual == paused_ms
+    assert examination.disk == examination.round_trips["b"] == Level(0, 120)
