@@ -5,6 +5,7 @@
     event: ready
     data: {"position": ...}
     : heartbeat                              sent after a period without events
+    : sick                                   follows events and heartbeats while clients should use another node
 
 A slow client blocks only its own response, and a client that stops reading is disconnected.
 """
@@ -17,6 +18,7 @@ from aiohttp import hdrs, web
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.json import encode
+from mufakat_server.raft.health.verdict import Verdict
 from mufakat_server.services.base.api.operation import Event
 
 #: A client that reads nothing for this long is disconnected.
@@ -29,7 +31,9 @@ LAST_EVENT_ID = "Last-Event-ID"
 _HEADERS = {hdrs.CONTENT_TYPE: "text/event-stream", hdrs.CACHE_CONTROL: "no-store", "X-Accel-Buffering": "no"}
 
 
-async def stream_events(request: web.Request, events: AsyncIterator[list[Event]]) -> web.StreamResponse:
+async def stream_events(
+    request: web.Request, events: AsyncIterator[list[Event]], verdict: Verdict
+) -> web.StreamResponse:
     """Sends the batches of `events` until they end or the client disconnects. An empty batch sends a heartbeat.
 
     Raises:
@@ -45,6 +49,8 @@ async def stream_events(request: web.Request, events: AsyncIterator[list[Event]]
         with suppress(ApiError):
             async for batch in events:
                 await _send(response, _encoded(batch) or b": heartbeat\n\n")
+                if verdict.is_avoided:
+                    await _send(response, b": sick\n\n")
         await response.write_eof()
     except ConnectionError:
         # The client disconnected or stopped reading. This is not a node error, so do not raise or log it.

@@ -16,7 +16,6 @@ from contextlib import aclosing, closing, suppress
 from functools import partial
 from http import HTTPStatus
 from time import perf_counter
-from types import MappingProxyType
 from typing import Any
 
 from aiohttp import hdrs, web
@@ -55,6 +54,7 @@ from .failures import to_api_error
 from .guard import Guard, check_own_page, check_token, token_of
 from .large_requests import large_body
 from .large_responses import LargeResponse
+from .sickness import sick_headers
 
 #: A file download is aborted if the client reads nothing for this long, to free the memory that it holds.
 FILE_STALL_SECONDS_MAX = 30.0
@@ -180,10 +180,12 @@ async def _read(request: web.Request, operation: Operation, context: NodeContext
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
     answer, content = await execute(operation, call, body)
     if call.has_large_answer:
-        return await _send_large(request, LargeResponse(call.context, answer))
+        return await _send_large(request, LargeResponse(call.context, answer), sick_headers(call.context))
     if type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
+    if call.context.verdict.avoided:
+        response.headers.update(sick_headers(call.context))
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
     # The success metric is (status 200 count) minus (`"ok": false` count). The middleware counts the 200 only after
@@ -192,8 +194,9 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     return response
 
 
-async def _send_large(request: web.Request, large: LargeResponse) -> web.StreamResponse:
+async def _send_large(request: web.Request, large: LargeResponse, headers: Mapping[str, str]) -> web.StreamResponse:
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"})
+    response.headers.update(headers)
     response.content_length = len(large) + len(JSON_END)
     with closing(large), suppress(ConnectionError):
         await response.prepare(request)
@@ -253,7 +256,7 @@ async def _send_events(request: web.Request, operation: Operation, call: HttpCal
         body.since = since
     await call.context.wait_started(operation.group, call.deadline_ms)
     async with aclosing(operation.carry_out(call, body)) as events:
-        return await stream_events(request, events)
+        return await stream_events(request, events, call.context.verdict)
 
 
 async def _send_file(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
@@ -327,7 +330,7 @@ class _Operation:
             if call.has_large_answer:
                 await self._send_large(connection, LargeResponse(context, done))
             else:
-                answer = _response_bytes(200, content)
+                answer = _response_bytes(200, content, sick_headers(context) if context.verdict.avoided else None)
             if call.undo is not None:
                 await deliver(call, partial(connection.send, answer))
                 answer = b""
@@ -343,7 +346,7 @@ class _Operation:
 
     async def _send_large(self, connection: HttpConnection, large: LargeResponse) -> None:
         with closing(large), suppress(ConnectionError):
-            await connection.send(_response_bytes(200, large))
+            await connection.send(_response_bytes(200, large, sick_headers(self._context)))
             await large.send(connection.send, connection.transport)
             await connection.send(JSON_END)
 
@@ -362,9 +365,7 @@ class _Operation:
         observe(seconds)
 
 
-def _response_bytes(
-    status: int, content: bytes | LargeResponse, headers: Mapping[str, str] = MappingProxyType({})
-) -> bytes:
+def _response_bytes(status: int, content: bytes | LargeResponse, headers: Mapping[str, str] | None) -> bytes:
     """Returns the bytes of a JSON response, exactly as aiohttp would write them. Omits a large body."""
     further = "".join([f"{name}: {value}\r\n" for name, value in headers.items()]) if headers else ""
     length = len(content) + len(JSON_END)

@@ -29,6 +29,7 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import LARGE_REQUESTS_BYTES_MAX
 
 from ..relaying import CONNECT_SECONDS_MAX, Relaying
+from ..sickness import NOTICES_PARAMETER
 from .frames import SOCKET_ID, encode_error
 from .intake import Intake
 from .stream import CLOSE_SECONDS_MAX, SILENCE_MS
@@ -46,6 +47,7 @@ class Hop:
     address: str
     #: The final destination. If it differs from `node_id`, the node `node_id` relays the stream a second time.
     target_id: str
+    wants_notices: bool
 
     @property
     def is_relay(self) -> bool:
@@ -53,7 +55,10 @@ class Hop:
 
     @property
     def path(self) -> str:
-        return f"/stream?{urlencode({'node': self.target_id})}" if self.is_relay else "/stream"
+        query = {"node": self.target_id} if self.is_relay else {}
+        if self.wants_notices:
+            query[NOTICES_PARAMETER] = "1"
+        return f"/stream?{urlencode(query)}" if query else "/stream"
 
 
 class Relays:

@@ -28,6 +28,7 @@ from mufakat_server.services.cache.request_limits import body_bytes_of
 from ..client_addresses import client_address
 from ..guard import token_of
 from ..relaying import Relaying
+from ..sickness import NOTICES_PARAMETER, sick_cause
 from .intake import ENVELOPE_BYTES_MAX
 from .outbox import UNREAD_BYTES_MAX
 from .relay import Hop, Relays
@@ -71,6 +72,8 @@ class Greeting(Struct):
     limits: StreamLimits
     #: The cluster id, as in `/health`.
     cluster: str | None
+    #: The cause, if this node is sick and its clients should use another node.
+    sick: str | None
 
 
 class Streams:
@@ -78,8 +81,10 @@ class Streams:
         self._context = context
         self._table = table
         self._hosted = {each.name: each for each in table.served_by(context.settings.groups)}
-        #: The open streams. A dict is used as an ordered set, which makes the shutdown deterministic.
-        self._streams: dict[Stream, None] = {}
+        #: The open streams, and whether each one has asked for notices.
+        self._streams: dict[Stream, bool] = {}
+        self._sick_cause = sick_cause(context)
+        context.verdict.listeners.append(self._on_verdict)
         settings = context.settings
         self._relaying = relaying
         self._relays = Relays(relaying, settings)
@@ -96,6 +101,7 @@ class Streams:
         """Serves one stream from the handshake until it closes."""
         usage_of(request.protocol).protocol = "stream"
         node_id = request.query.get("node", self._context.node_id)
+        wants_notices = request.query.get(NOTICES_PARAMETER) == "1"
         if node_id != self._context.node_id:
             via = request.query.get("via", self._context.node_id)
             next_id = node_id if via == self._context.node_id else via
@@ -104,7 +110,7 @@ class Streams:
                 raise refused("no_such_route", f"The node `{next_id[:60]}` is unknown here; list other nodes in "
                               "MUFAKAT_SITE_NODES.")
             socket = self._socket(request)
-            await self._relays.serve(request, socket, Hop(next_id, address, node_id))
+            await self._relays.serve(request, socket, Hop(next_id, address, node_id, wants_notices))
             return socket
         socket = self._socket(request)
         # Read the token before the first await. If it were revoked meanwhile, None would give the stream all rights.
@@ -112,12 +118,19 @@ class Streams:
         await socket.prepare(request)
         asked_from = client_address(request, self._context.settings.cluster_secret)
         stream = Stream(self._context, request, socket, token, self._find, asked_from)
-        self._streams[stream] = None
+        self._streams[stream] = wants_notices
         try:
             await stream.run(self._greeting(token, stream.authority))
         finally:
             del self._streams[stream]
         return socket
+
+    def _on_verdict(self) -> None:
+        before, self._sick_cause = self._sick_cause, sick_cause(self._context)
+        if self._sick_cause != before:
+            for stream, wants_notices in self._streams.items():
+                if wants_notices:
+                    stream.notify({"sick": self._sick_cause})
 
     def _greeting(self, token: Token | None, authority: str) -> Greeting:
         settings = self._context.settings
@@ -125,7 +138,9 @@ class Streams:
         role = None if token is None else token.role
         prefixes = token.prefixes if token is not None and token.is_limited else None
         site, id = site_for(settings, authority), self._context.reported_cluster_id
-        return Greeting(settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id)
+        return Greeting(
+            settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id, self._sick_cause
+        )
 
     def _socket(self, request: web.Request) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""

@@ -232,9 +232,13 @@ class Stream:
             quota = self._quotas[group] = ClientQuota(self.context.sharing, self._asker)
         return quota
 
+    def notify(self, body: Any) -> None:
+        """Sends a message that belongs to no request."""
+        self._outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, body))
+
     async def run(self, greeting: Any) -> None:
         """Serves requests until the client disconnects or `leave` is called."""
-        self._outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, greeting))
+        self.notify(greeting)
         if (connection := self._socket.get_extra_info("socket")) is not None:
             set_tcp_options(connection, {"TCP_USER_TIMEOUT": SILENCE_MS})
         self._ping_later()
