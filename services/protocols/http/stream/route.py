@@ -139,8 +139,9 @@ class Streams:
         prefixes = token.prefixes if token is not None and token.is_limited else None
         site, id = site_for(settings, authority), self._context.reported_cluster_id
         return Greeting(
-            settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id, self._sick_cause
-        )
+            settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id,
+            self._sick_cause,
+        )  # fmt: skip
 
     def _socket(self, request: web.Request) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""

@@ -5,6 +5,7 @@ A request ends in one of these ways:
     normal operation      one response, with the same status and body as over HTTP
     streaming operation   events with status 100, then a final response
     `$cancel`             a response with status 499
+    `$drain`              like `$cancel`, but a subscription first sends the events of a command in progress
     disconnect            the request is cancelled, as when an HTTP client disconnects
 
 Flow control: each event uses one unit of *credit*. The client grants credit in the request, and more with `$credit`.
@@ -76,7 +77,7 @@ PING_SECONDS = 20.0
 SILENCE_MS = 60_000
 
 #: Control operations, which the stream handles itself.
-CANCEL, CREDIT = "$cancel", "$credit"
+CANCEL, CREDIT, DRAIN = "$cancel", "$credit", "$drain"
 
 #: The web page offers this subprotocol, which relays pass on. The metrics count all reads of such a stream as one
 #: operation, so that an open page does not look like the traffic of an application.
@@ -89,7 +90,7 @@ log = SparseLog(get_logger("services.http.stream"))
 
 
 class CancelBody(Struct, forbid_unknown_fields=True):
-    """The body of `$cancel`. `of` is the id of the target request."""
+    """The body of `$cancel` and `$drain`. `of` is the id of the target request."""
 
     of: Annotated[int, Meta(ge=1, le=ID_MAX)]
 
@@ -103,7 +104,7 @@ class CreditBody(CancelBody, forbid_unknown_fields=True):
 class StreamCall(Call[MachineT]):
     """The `Call` for a stream request. It skips the same-origin check, which the WebSocket handshake has done."""
 
-    __slots__ = ("_asked", "_stream", "credit", "is_over")
+    __slots__ = ("_asked", "_stream", "credit", "has_proposed", "is_over")
 
     protocol: ClassVar[str] = "stream"
     stays_connected: ClassVar[bool] = True
@@ -118,6 +119,8 @@ class StreamCall(Call[MachineT]):
         self.credit: Credit | None = None
         #: True if the request has failed or was cancelled.
         self.is_over = False
+        #: True if a command was proposed since the last `wait_credit`. Its result may still become events.
+        self.has_proposed = False
 
     @property
     def given_key(self) -> str | None:
@@ -151,6 +154,9 @@ class StreamCall(Call[MachineT]):
 
     async def wait_credit(self) -> int:
         assert self.credit is not None, "only streaming operations have credit"
+        if self.is_over:
+            raise refused("cancelled")
+        self.has_proposed = False
         count = await self.credit.wait()
         if not count:
             raise refused("stopping")
@@ -173,6 +179,7 @@ class StreamCall(Call[MachineT]):
             if self.is_over:
                 # The request was cancelled, but its operation is still running. Reject its further commands.
                 raise refused("cancelled")
+            self.has_proposed = True
             return await propose()
         except (NoLeader, NoQuorum) as error:
             quota.reject_waiting(error)
@@ -212,6 +219,8 @@ class Stream:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
+        #: The streaming requests, by request id.
+        self._subscriptions: dict[int, StreamCall] = {}
         #: State that operations keep between requests of this stream, such as its unacknowledged queue messages.
         self.kept = Parts()
         #: Callbacks to run after the client disconnects.
@@ -368,15 +377,18 @@ class Stream:
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))
             return
-        work = self._stream_events if operation.kind is Kind.EVENTS else self._execute
+        work = self._execute
+        if operation.kind is Kind.EVENTS:
+            # A `$credit` in the same frame is handled before the task starts.
+            work, self._credits[asked.id] = self._stream_events, Credit(asked.options.credit)
         self._tasks[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
 
     def _handle_control(self, asked: StreamRequest) -> None:
-        """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
-        if asked.operation == CANCEL:
+        """Handles a control operation. Raises `ApiError` for an invalid request."""
+        if asked.operation in (CANCEL, DRAIN):
             of = decode_body(bytes(asked.body), CancelBody).of
             # Let the target task start first. If it were cancelled before it starts, it would never send its 499.
-            asyncio.get_running_loop().call_soon(self._cancel, of)
+            asyncio.get_running_loop().call_soon(self._cancel if asked.operation == CANCEL else self._drain, of)
             exists = of in self._tasks
         elif asked.operation == CREDIT:
             grant = decode_body(bytes(asked.body), CreditBody)
@@ -385,7 +397,8 @@ class Stream:
             if credit is not None:
                 credit.add(grant.count)
         else:
-            raise refused("no_such_route", f"A stream accepts only `{CANCEL}`, `{CREDIT}` and operation names.")
+            detail = f"A stream accepts only `{CANCEL}`, `{CREDIT}`, `{DRAIN}` and operation names."
+            raise refused("no_such_route", detail)
         answer = {"ok": True} if exists else {"ok": False, "reason": "not_under_way"}
         self._outbox.send(encode_response(asked.id, 200, answer))
 
@@ -393,6 +406,14 @@ class Stream:
         task = self._tasks.get(of)
         if task is not None:
             task.cancel()
+
+    def _drain(self, of: int) -> None:
+        """Ends a subscription between two commands. A cancelled dequeue would have to requeue its messages, which
+        changes their order, and which a node with a stuck disk cannot do."""
+        if (call := self._subscriptions.get(of)) is not None:
+            call.is_over = True
+            if not call.has_proposed:
+                self._cancel(of)
 
     async def _answer(
         self, asked: StreamRequest, operation: Operation, work: Callable[[StreamCall, Operation, StreamRequest], Any]
@@ -445,9 +466,10 @@ class Stream:
 
     async def _stream_events(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         """Sends the events of a streaming operation while the client grants credit."""
-        body = decode_body(bytes(asked.body), operation.body)
-        credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
+        credit = call.credit = self._credits[asked.id]
+        self._subscriptions[asked.id] = call
         try:
+            body = decode_body(bytes(asked.body), operation.body)
             await self.context.wait_started(operation.group, call.deadline_ms)
             async with aclosing(operation.carry_out(call, body)) as events:
                 async for batch in events:
@@ -459,4 +481,4 @@ class Stream:
                     await self._outbox.wait_capacity()
             return {"ok": True}
         finally:
-            del self._credits[asked.id]
+            del self._credits[asked.id], self._subscriptions[asked.id]

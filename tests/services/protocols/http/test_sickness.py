@@ -48,3 +48,14 @@ async def test_a_node_reports_only_a_sickness_that_delays_its_own_clients(node, 
 
         assert (response.status, response.headers.get("Mufakat-Sick"), greeting["sick"]) == (200, reported, reported)
         assert events.endswith("\n\n: sick\n\n") == bool(reported)
+
+
+async def test_drain_ends_an_idle_subscription_at_once():
+    async with toy_node() as served:
+        socket, statuses = await served.connect(), {}
+
+        await socket.send_json([[1, "lock.numbers", {"count": 3}], [2, "$drain", {"of": 1}]])
+        while len(statuses) < 2:
+            statuses |= {id: status for id, status, _ in await socket.receive_json()}
+
+        assert statuses == {1: 499, 2: 200}

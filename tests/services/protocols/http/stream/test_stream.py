@@ -351,3 +351,15 @@ async def test_a_client_that_does_not_read_does_not_keep_a_node_from_stopping(se
 
     await eventually(lambda: not served.context.metrics.mufakat_streams.rows()[()], within_s=10)
     transport.abort()
+
+
+async def test_credit_in_the_frame_of_its_subscription_counts():
+    async with toy_node() as served:
+        socket, responses = await served.connect(), []
+
+        await socket.send_json([[1, "lock.numbers", {"count": 1}], [2, "$credit", {"of": 1, "count": 1}]])
+        while len(responses) < 3:
+            responses += await socket.receive_json()
+            assert responses[0] == [2, 200, {"ok": True}]
+
+        assert [each[:2] for each in responses[1:]] == [[1, 100], [1, 200]]
