@@ -8,7 +8,7 @@ HTTP has no pings. During a long request, the link requests `/health` to tell a 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from io import BytesIO
@@ -31,6 +31,7 @@ from .link import (
     Ended,
     Events,
     NodeLost,
+    OnHealth,
     OnLate,
     ParseFloat,
     Reader,
@@ -60,6 +61,8 @@ UNDO_WAIT_SECONDS = 0.5
 TAKEN_MAX = 100
 #: A larger body is written in parts. aiohttp would warn that it blocks the event loop.
 WHOLE_BODY_BYTES_MAX = 1 << 20
+#: A sick node adds this header to its responses with status 200, and this comment to its server-sent events.
+SICK_HEADER, SICK_COMMENT = "Mufakat-Sick", "sick"
 
 #: The operations that use GET. All other operations use POST.
 GET_OPERATIONS = frozenset({
@@ -70,6 +73,7 @@ GET_OPERATIONS = frozenset({
 })  # fmt: skip
 
 _json = msgspec.json
+_MOVED = "the subscription moves to another node"
 
 
 class Sessions(NamedTuple):
@@ -83,6 +87,7 @@ class Health(NamedTuple):
     node: str | None
     groups: frozenset[str]
     cluster: str | None
+    is_sick: bool = False
 
 
 class HttpLink:
@@ -95,6 +100,7 @@ class HttpLink:
         headers: Mapping[str, str],
         health: Health,
         parse_float: ParseFloat | None,
+        on_health: OnHealth | None = None,
     ) -> None:
         self._node = health.node
         self.address = address
@@ -102,13 +108,25 @@ class HttpLink:
         self.cluster: str | None = health.cluster
         self.site: Mapping[str, Sequence[str]] = {}
         self.is_open: bool = True
+        #: True if the latest response has asked the client to use another node.
+        self.is_sick: bool = health.is_sick
+        self._on_health = on_health
         self._sessions = sessions
         self._headers = headers
         self._read = Reader(parse_float).body
-        self._events: set[HttpEvents] = set()
+        self._events: dict[HttpEvents, None] = {}
         #: The timeouts of the late requests. Each successful health check restarts them.
         self._late: dict[asyncio.Timeout, None] = {}
         self._probing: asyncio.Task[None] | None = None
+
+    @property
+    def subscriptions(self) -> Iterable[Events]:
+        return self._events
+
+    def note_health(self, *, is_sick: bool) -> None:
+        was_sick, self.is_sick = self.is_sick, is_sick
+        if is_sick != was_sick and self._on_health is not None:
+            self._on_health()
 
     async def ask(
         self,
@@ -147,6 +165,8 @@ class HttpLink:
                     detail = f"A proxy for {self.address} rejected the request as too large; send less data."
                     return Answer(413, {"ok": False, "reason": "too_large", "detail": detail})
                 fields = self._read(await response.read())
+                if response.status == 200:
+                    self.note_health(is_sick=SICK_HEADER in response.headers)
                 if (after := response.headers.get("Retry-After", "")).isdecimal():
                     fields["retry_after_s"] = int(after)
                 return Answer(response.status, fields)
@@ -179,17 +199,18 @@ class HttpLink:
         loop, failures = asyncio.get_running_loop(), 0
         while self.is_open:
             try:
-                node = (await read_health(self._sessions.quick, self.address, self._headers)).node
+                health = await read_health(self._sessions.quick, self.address, self._headers)
             except Unreachable:
                 failures += 1
                 for timeout in self._late if failures >= FAILED_PROBES_MAX else ():
                     if not timeout.expired():
                         timeout.reschedule(0)
             else:
-                if node != self._node:
+                if health.node != self._node:
                     # A load balancer is in between. The health of one node says nothing about a request at another.
                     return
                 failures = 0
+                self.note_health(is_sick=health.is_sick)
                 for timeout in self._late:
                     if not timeout.expired():
                         timeout.reschedule(max(timeout.when() or 0.0, loop.time() + ANSWER_SECONDS))
@@ -214,9 +235,9 @@ class HttpLink:
         if not self.is_open:
             raise NodeLost(f"{self.address}: the client was closed")
         source = self._messages if operation == "queue.consume" else self._watched
-        events = HttpEvents(credit, on_late)
-        self._events.add(events)
-        events.begin(source(events, operation, body)).add_done_callback(lambda _: self._events.discard(events))
+        events = HttpEvents(operation, credit, on_late)
+        self._events[events] = None
+        events.begin(source(events, operation, body)).add_done_callback(lambda _: self._events.pop(events))
         return events
 
     async def close(self) -> None:
@@ -229,6 +250,8 @@ class HttpLink:
     ) -> AsyncIterator[dict[str, Any]]:
         while True:
             count = min(await events.wait_credit(), TAKEN_MAX)
+            if events.is_moving:
+                raise NodeLost(_MOVED)
             asked = {**body, "max": count, "wait": WAIT_SECONDS}
             answer = await self.ask("queue.deq", asked, None, POLL_SECONDS_MAX, events.undo, WAIT_SECONDS)
             if answer.status != 200:
@@ -243,7 +266,7 @@ class HttpLink:
             async with self.request(operation, body, {}, waits=True) as response:
                 if response.status != 200:
                     raise Ended(Answer(response.status, self._read(await response.read())))
-                async for event in _server_sent(response):
+                async for event in _server_sent(response, partial(self.note_health, is_sick=True)):
                     yield event
         except (OSError, ClientError, TimeoutError, ValueError, msgspec.DecodeError) as error:
             raise NodeLost(f"{self.address}: {why(error)}") from error
@@ -253,8 +276,8 @@ class HttpLink:
 class HttpEvents(Events):
     """The events of one subscription. A task fetches them while it has *credit*: room for more events."""
 
-    def __init__(self, credit: int, on_late: OnLate) -> None:
-        super().__init__(on_late)
+    def __init__(self, operation: str, credit: int, on_late: OnLate) -> None:
+        super().__init__(operation, on_late)
         self._credit = credit
         self._has_credit = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -279,6 +302,13 @@ class HttpEvents(Events):
             await self._has_credit.wait()
         return self._credit
 
+    def move(self) -> None:
+        super().move()
+        # A consumer finishes its long poll, because a disconnect could lose a response with messages.
+        if self.operation != "queue.consume" and self._task is not None:
+            self._task.cancel()
+            self.on_end(NodeLost(_MOVED))
+
     def close(self) -> list[dict[str, Any]]:
         if self._task is not None:
             self._task.cancel()
@@ -295,7 +325,7 @@ class HttpEvents(Events):
             self.on_end(end)
 
 
-async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]]:
+async def _server_sent(response: ClientResponse, on_sick: Callable[[], None]) -> AsyncIterator[dict[str, Any]]:
     """Parses server-sent events, and yields them in the format of WebSocket events."""
     fields: dict[str, str] = {}
     while True:
@@ -306,6 +336,8 @@ async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]
         name, _, value = line.rstrip("\r\n").partition(":")
         if name:
             fields[name] = value.removeprefix(" ")
+        elif value.strip() == SICK_COMMENT:
+            on_sick()
         elif "data" in fields:
             data = _json.decode(fields["data"])
             yield {"event": fields.get("event", "message"), "position": fields.get("id", ""), "data": data}
@@ -313,10 +345,24 @@ async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]
 
 
 async def open_http(
-    sessions: Sessions, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
+    sessions: Sessions,
+    address: str,
+    headers: Mapping[str, str],
+    parse_float: ParseFloat | None = None,
+    on_health: OnHealth | None = None,
 ) -> HttpLink:
     """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
-    return HttpLink(sessions, address, headers, await read_health(sessions.quick, address, headers), parse_float)
+    health = await read_health(sessions.quick, address, headers)
+    return HttpLink(sessions, address, headers, health, parse_float, on_health)
+
+
+async def is_healthy(session: ClientSession, address: str, headers: Mapping[str, str]) -> bool:
+    """Returns True if the node responds, and is neither unready nor sick. A proxy may hide `/readyz` with a 4xx."""
+    try:
+        async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/readyz", headers=headers) as response:
+            return response.status < 500 and SICK_HEADER not in response.headers
+    except (OSError, ClientError, TimeoutError):
+        return False
 
 
 async def read_health(session: ClientSession, address: str, headers: Mapping[str, str]) -> Health:
@@ -324,7 +370,8 @@ async def read_health(session: ClientSession, address: str, headers: Mapping[str
     try:
         async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/health", headers=headers) as response:
             health = _json.decode(await response.read(), type=dict[str, Any])
-            return Health(health.get("id"), frozenset(health["groups"]), health.get("cluster"))
+            is_sick = SICK_HEADER in response.headers
+            return Health(health.get("id"), frozenset(health["groups"]), health.get("cluster"), is_sick)
     except (msgspec.MsgspecError, KeyError, TypeError) as error:
         raise Unreachable(f"{address} is not the client port of a node") from error
     except (OSError, ClientError, TimeoutError) as error:

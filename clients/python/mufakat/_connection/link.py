@@ -35,6 +35,9 @@ ParseFloat = Callable[[str], Any]
 #: keep them, the client must quickly extend their visibility timeout through another connection.
 OnLost = Callable[[], None]
 
+#: Called when a node reports that it has become sick, or has recovered.
+OnHealth = Callable[[], None]
+
 #: Called with an event that arrives after `Events.close`.
 OnLate = Callable[[dict[str, Any]], None]
 
@@ -65,7 +68,10 @@ class Ended(Exception):
 class Events:
     """The event buffer of one subscription. A node sends only as many events as the client has given credit for."""
 
-    def __init__(self, on_late: OnLate) -> None:
+    def __init__(self, operation: str, on_late: OnLate) -> None:
+        self.operation = operation
+        #: True after `move`. The end of the subscription is then no failure.
+        self.is_moving: bool = False
         self._on_late = on_late
         self._buffer: deque[dict[str, Any]] = deque()
         self._end: Exception | None = None
@@ -89,6 +95,10 @@ class Events:
     def allow(self, count: int) -> None:
         """Grants credit for `count` more events."""
         raise NotImplementedError
+
+    def move(self) -> None:
+        """Ends the subscription, so that it can continue elsewhere. `next` first returns the remaining events."""
+        self.is_moving = True
 
     def close(self) -> list[dict[str, Any]]:
         """Ends the subscription and returns the buffered events."""

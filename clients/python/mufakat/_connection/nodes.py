@@ -3,12 +3,17 @@
 The client starts with a few addresses and learns the others from the nodes. It keeps using a node until that node
 fails; a failed node is then tried last for a while. Nodes are tried in random order to spread the clients, and a
 slow connection attempt does not block the next attempt.
+
+A sick node still serves, so the client stays there until it is connected to a healthy node. The old connection
+remains open, because closing it would cancel its waiting requests and requeue its delivered messages.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from random import random
 from ssl import SSLContext
@@ -17,8 +22,9 @@ from urllib.parse import urlsplit
 
 from aiohttp import ClientSession, WSServerHandshakeError
 
+from ..backoff import Backoff
 from ..errors import Refused
-from .http import HttpLink, Sessions, open_http
+from .http import HttpLink, Sessions, is_healthy, open_http
 from .link import OnLost, ParseFloat, Unreachable
 from .other_clusters import OtherCluster, check_cluster
 from .sessions import open_polling_session, open_session
@@ -33,6 +39,12 @@ AVOIDED_SECONDS = 5.0
 HEAD_START_SECONDS = 0.25
 #: Maximum number of known nodes.
 NODES_MAX = 1_000
+#: Delay between the searches for a healthy node, while the current node is sick.
+BETWEEN_SEARCHES = Backoff(first=1.0, factor=2.0, longest=30.0, jitter=0.5)
+#: Minimum time between two moves of a group. Behind load balancers, each address may seem sick in turn.
+STAY_SECONDS = 10.0
+
+logger: logging.Logger = logging.getLogger("mufakat")
 
 _HANDSHAKE = {
     401: "This cluster requires a valid access token: pass `token=`.",
@@ -54,6 +66,10 @@ class Node:
     is_given: bool = False
     #: The cluster id of the node that has last advertised this address.
     cluster: str | None = None
+
+    @property
+    def is_sick(self) -> bool:
+        return self.link is not None and self.link.is_open and self.link.is_sick
 
 
 class Nodes:
@@ -80,6 +96,8 @@ class Nodes:
         #: The current node of each group.
         self._chosen: dict[str, Node] = {}
         self._finding: dict[str, asyncio.Task[Link]] = {}
+        #: The task that moves each group away from its sick node.
+        self._moving: dict[str, asyncio.Task[None]] = {}
         self.is_closed: bool = False
 
     @property
@@ -153,10 +171,11 @@ class Nodes:
         if self._on_lost is not None:
             self._on_lost()
         connecting = [node.connecting for node in self._nodes.values() if node.connecting is not None]
-        for task in (*self._finding.values(), *connecting):
+        tasks: list[asyncio.Task[Any]] = [*self._finding.values(), *self._moving.values(), *connecting]
+        for task in tasks:
             task.cancel()
-        if connecting:
-            await asyncio.wait(connecting)
+        if tasks:
+            await asyncio.wait(tasks)
         await asyncio.gather(*(node.link.close() for node in self._nodes.values() if node.link is not None))
         sessions, self._session, self._polling = (self._session, self._polling), None, None
         for session in filter(None, sessions):
@@ -181,20 +200,87 @@ class Nodes:
                     trouble = trouble if isinstance(trouble, Refused | OtherCluster) else error
                     continue
                 if node.link is not None and group in node.link.groups:
-                    self._chosen[group] = node
-                    return node.link
+                    if node.is_sick and group not in self._moving:
+                        with suppress(TimeoutError):
+                            async with asyncio.timeout(HEAD_START_SECONDS):
+                                node = await self._find_healthy(group, node) or node
+                    return self._choose(group, node)
         for node in self._nodes.values():
             if node.link is not None and node.link.is_open and not isinstance(trouble, OtherCluster):
                 return node.link
         raise trouble
 
+    def _choose(self, group: str, node: Node) -> Link:
+        assert node.link is not None, "the node was connected"
+        self._chosen[group] = node
+        self._leave_sick_nodes()
+        return node.link
+
+    def _leave_sick_nodes(self) -> None:
+        """Starts to move each group whose node is sick. Subscriptions follow once their group has a healthy node."""
+        if self.is_closed:
+            return
+        for group, node in self._chosen.items():
+            if node.is_sick and group not in self._moving:
+                self._moving[group] = asyncio.create_task(self._move(group), name=f"mufakat moves {group}")
+        healthy = {group for group, node in self._chosen.items() if not node.is_sick}
+        for node in self._nodes.values():
+            for events in node.link.subscriptions if node.link is not None and node.is_sick else ():
+                if events.operation.partition(".")[0] in healthy:
+                    events.move()
+
+    async def _move(self, group: str) -> None:
+        """Searches for a healthy node, for as long as the group's node is sick."""
+        searches = 0
+        try:
+            while (sick := self._chosen.get(group)) is not None and sick.is_sick:
+                searches += 1
+                node = await self._find_healthy(group, sick)
+                if node is not None and self._chosen.get(group) is sick and sick.is_sick:
+                    logger.info("%s is sick, so `%s` moves to %s", sick.address, group, node.address)
+                    self._choose(group, node)
+                    await asyncio.sleep(STAY_SECONDS)
+                else:
+                    await asyncio.sleep(BETWEEN_SEARCHES.delay(searches))
+        finally:
+            del self._moving[group]
+
+    async def _find_healthy(self, group: str, sick: Node) -> Node | None:
+        """Connects to the healthy node of the group that responds first. Returns None if there is no such node."""
+        now_s = asyncio.get_running_loop().time()
+        nodes = [node for node in self._candidates(group) if node is not sick and node.avoided_until_s <= now_s]
+        checks = {asyncio.create_task(self._is_healthy(it), name=f"mufakat checks {it.address}"): it for it in nodes}
+        try:
+            while checks:
+                await asyncio.wait(checks, return_when=asyncio.FIRST_COMPLETED)
+                check = next(each for each in checks if each.done())
+                node = checks.pop(check)
+                if check.result():
+                    # Other groups share this task. `asyncio.wait` leaves it running if the search is cancelled.
+                    await asyncio.wait({self._connect(node)})
+                    if (link := node.link) is not None and link.is_open and not link.is_sick and group in link.groups:
+                        return node
+            return None
+        finally:
+            for check in checks:
+                check.cancel()
+
+    async def _is_healthy(self, node: Node) -> bool:
+        """Asks the node. An open connection is no proof: the node may be frozen, starting or partitioned."""
+        if self._session is None or not await is_healthy(self._session, node.address, self._headers):
+            return False
+        if isinstance(node.link, HttpLink):
+            # An unused HTTP link does not notice that its node has recovered.
+            node.link.note_health(is_sick=False)
+        return True
+
     def _candidates(self, group: str) -> list[Node]:
         now_s = asyncio.get_running_loop().time()
         nodes = [node for node in self._nodes.values() if node.groups is None or group in node.groups]
 
-        def rank(node: Node) -> tuple[bool, bool, bool, float]:
+        def rank(node: Node) -> tuple[bool, bool, bool, bool, float]:
             is_connected = node.link is not None and node.link.is_open
-            return node.avoided_until_s > now_s, not is_connected, node.groups is None, random()
+            return node.avoided_until_s > now_s, node.is_sick, not is_connected, node.groups is None, random()
 
         return sorted(nodes, key=rank)
 
@@ -227,13 +313,16 @@ class Nodes:
 
     async def _open_link(self, session: ClientSession, address: str) -> Link:
         """Connects by WebSocket, or else by plain HTTP."""
+        on_health = self._leave_sick_nodes
         try:
             return await open_websocket(
-                session, address, self._headers, parse_float=self._parse_float, on_lost=self._on_lost
-            )
+                session, address, self._headers, parse_float=self._parse_float, on_lost=self._on_lost,
+                on_health=on_health,
+            )  # fmt: skip
         except NoWebSocket:
             self._polling = self._polling or open_polling_session(self._trust)
-            return await open_http(Sessions(session, self._polling), address, self._headers, self._parse_float)
+            sessions = Sessions(session, self._polling)
+            return await open_http(sessions, address, self._headers, self._parse_float, on_health)
         except WSServerHandshakeError as error:
             reason = "unauthenticated" if error.status == 401 else "forbidden"
             raise Refused(_HANDSHAKE[error.status], reason=reason) from None

@@ -1,4 +1,4 @@
-"""A subscription (`queue.consume` or a watch) that moves to another node when its node fails."""
+"""A subscription (`queue.consume` or a watch) that moves to another node when its node fails or is sick."""
 
 from __future__ import annotations
 
@@ -73,7 +73,8 @@ class Subscription:
                 self._outage.end()
                 return event
             except (NodeLost, Unreachable, Ended) as trouble:
-                tried = self._classify(trouble)
+                is_moving = self._events is not None and self._events.is_moving
+                tried = None if is_moving else self._classify(trouble)
             if self._events is not None and loop.time() - self._subscribed_s >= BEGUN_SECONDS:
                 self._has_begun = True
                 self._outage.end()
@@ -81,6 +82,8 @@ class Subscription:
             if self._calls.nodes.is_closed:
                 # Report the shutdown, even if the node reported a cancellation before it disconnected.
                 raise Unavailable("The client was closed.")
+            if tried is None:
+                continue
             if not self._has_begun and loop.time() >= until_s:
                 raise tried.error
             self._outage.on_failure(tried.error)

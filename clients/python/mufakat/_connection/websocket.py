@@ -13,7 +13,7 @@ nothing, not even a pong, for `SILENT_SECONDS`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -37,6 +37,7 @@ from .link import (
     Events,
     Frame,
     NodeLost,
+    OnHealth,
     OnLate,
     OnLost,
     ParseFloat,
@@ -68,6 +69,8 @@ CLOSE_SECONDS = 0.5
 TEMPORARY_STATUSES = (429, 502, 503, 504)
 #: Status of a subscription event. Every other status is a final response.
 EVENT = 100
+#: The id of messages that belong to no request.
+SOCKET_ID = 0
 #: A request of these operations may have a large frame of its own.
 LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
 
@@ -88,6 +91,7 @@ class WebSocketLink:
         greeting: Mapping[str, Any],
         parse_float: ParseFloat | None = None,
         on_lost: OnLost | None = None,
+        on_health: OnHealth | None = None,
     ) -> None:
         self.address = address
         self.node: str = str(greeting["node"])
@@ -98,6 +102,9 @@ class WebSocketLink:
         self.cluster: str | None = greeting.get("cluster")
         #: Ids of all nodes that this node knows.
         self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
+        #: True if the node has asked its clients to use another node.
+        self.is_sick: bool = bool(greeting.get("sick"))
+        self._on_health = on_health
         self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
         self._cache_frame_bytes_max = int(greeting["limits"].get("cache_frame_bytes", self._frame_bytes_max))
         #: False for an older node, which would close the connection if a request had the option `timeout_ms`.
@@ -111,6 +118,8 @@ class WebSocketLink:
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
+        #: The subscription and the count of each unanswered `$credit`.
+        self._credits: dict[int, tuple[WebSocketEvents, int]] = {}
         #: The ends of the cancelled requests and subscriptions whose late results must be undone.
         self.late: set[asyncio.Future[Any]] = set()
         self._on_lost = on_lost
@@ -130,6 +139,10 @@ class WebSocketLink:
     @property
     def is_open(self) -> bool:
         return self._lost is None
+
+    @property
+    def subscriptions(self) -> Iterable[Events]:
+        return self._events.values()
 
     async def ask(
         self,
@@ -182,16 +195,20 @@ class WebSocketLink:
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
-        events = self._events[number] = WebSocketEvents(self, number, on_late)
+        events = self._events[number] = WebSocketEvents(self, number, operation, on_late)
         options = {"credit": credit, "timeout_ms": TIMEOUT_MS_MAX} if self._sends_timeouts else {"credit": credit}
         self._send(number, encode((number, operation, body, options)))
         return events
 
     def send_control(self, operation: str, of: int, **more: int) -> None:
-        """Sends a control operation (`$cancel` or `$credit`) for the request with id `of`. Ignores the response."""
+        """Sends a control operation such as `$cancel` for the request with id `of`. Ignores the response."""
         if self._lost is None:
             self._last_id += 1
             self._send(self._last_id, encode((self._last_id, operation, {"of": of, **more})))
+
+    def send_credit(self, of: int, count: int) -> None:
+        self.send_control("$credit", of, count=count)
+        self._credits[self._last_id] = self._events[of], count
 
     async def close(self) -> None:
         """Closes the connection. Pending requests fail with `NodeLost`."""
@@ -293,6 +310,12 @@ class WebSocketLink:
             return
         events = self._events.get(number)
         if events is None:
+            if (credit := self._credits.pop(number, None)) and body.get("reason") == "not_under_way":
+                # An older node drops credit that arrives together with the subscription.
+                credit[0].allow(credit[1])
+            elif number == SOCKET_ID and "sick" in body and self._on_health is not None:
+                self.is_sick = bool(body["sick"])
+                self._on_health()
             return
         if status == EVENT:
             events.on_event(body)
@@ -363,8 +386,8 @@ class WebSocketLink:
 
 
 class WebSocketEvents(Events):
-    def __init__(self, link: WebSocketLink, number: int, on_late: OnLate) -> None:
-        super().__init__(on_late)
+    def __init__(self, link: WebSocketLink, number: int, operation: str, on_late: OnLate) -> None:
+        super().__init__(operation, on_late)
         self._link = link
         self._number = number
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -375,7 +398,13 @@ class WebSocketEvents(Events):
 
     def allow(self, count: int) -> None:
         if self._end is None and not self._is_closed:
-            self._link.send_control("$credit", self._number, count=count)
+            self._link.send_credit(self._number, count)
+
+    def move(self) -> None:
+        if not self.is_moving and not self._is_closed:
+            # Every node that can report its sickness also knows `$drain`.
+            self._link.send_control("$drain", self._number)
+        super().move()
 
     def close(self) -> list[dict[str, Any]]:
         if self._end is None and not self._is_closed:
@@ -393,6 +422,7 @@ async def open_websocket(
     via: str = "",
     parse_float: ParseFloat | None = None,
     on_lost: OnLost | None = None,
+    on_health: OnHealth | None = None,
 ) -> WebSocketLink:
     """Connects to the node at `address`, such as `http://a:8000`.
 
@@ -400,17 +430,19 @@ async def open_websocket(
         node: the id of another node, to which the node at `address` forwards the connection.
         via: the id of an intermediate node. Needed if the node at `address` does not know the target `node`.
         on_lost: called when the connection is lost.
+        on_health: called when `is_sick` changes. Without it, the node reports no changes.
 
     Raises:
         Unreachable: the connection failed or timed out.
         NoWebSocket: the server does not accept WebSockets.
         WSServerHandshakeError: access was denied with status 401 or 403.
     """
+    query = {"node": node, "via": via, "notices": "" if on_health is None else "1"}
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
             socket = await session.ws_connect(
                 f"{address}/stream",
-                params={name: value for name, value in (("node", node), ("via", via)) if value},
+                params={name: value for name, value in query.items() if value},
                 headers=headers,
                 autoping=False,
                 compress=0,
@@ -421,7 +453,7 @@ async def open_websocket(
                 ((_, _, greeting),) = _decode((await socket.receive()).data)
                 if "cluster" not in greeting and not node:
                     greeting["cluster"] = await _cluster_in_health(session, address, headers)
-                return WebSocketLink(address, socket, greeting, parse_float, on_lost)
+                return WebSocketLink(address, socket, greeting, parse_float, on_lost, on_health)
             except BaseException:
                 await socket.close()
                 raise
