@@ -4,6 +4,9 @@ The partition imitates a network that loses all packets. No side gets an error a
 message delivers no later one, because TCP leaves no gaps and the receivers rely on that. The connection is closed
 when the kernel would give up on it (`raft.transport.stream`), or earlier if the partition ends.
 
+With a delay, the node loses nothing, and imitates a slow network instead. Every round trip on the streams has one
+message to this node, so only incoming frames wait, for the whole delay. A request waits once in either direction.
+
 The partition exists only in this process, so a restart ends it. Peers need not support it.
 """
 
@@ -33,6 +36,8 @@ class Partition:
         self.is_active = False
         #: True while the partition waits for the write with which it begins.
         self.is_armed = False
+        #: The time that is added to each round trip. It is 0 while the partition is active or armed.
+        self.delay_ms = 0
         self._ending: asyncio.TimerHandle | None = None
         self._end_s = 0.0
         self._healed = asyncio.Event()
@@ -41,29 +46,40 @@ class Partition:
 
     @property
     def seconds_left(self) -> float | None:
-        """The time until the partition ends by itself, or None if it is neither active nor armed."""
+        """The time until the partition or the delay ends by itself, or None if there is neither."""
         if self._ending is None:
             return None
         return max(0.0, self._end_s - asyncio.get_running_loop().time())
 
-    def start(self, seconds: float, *, at_next_write: bool = False) -> None:
+    def start(self, seconds: float, *, at_next_write: bool = False, delay_ms: int = 0) -> None:
         """Starts a partition that ends `seconds` from now. If one is already active, only its end changes.
 
         An isolated leader steps down within an election timeout, which is too short for a person to send a write.
         With `at_next_write`, the partition therefore begins only when this node next sends a command to a peer.
+
+        With `delay_ms`, messages are delayed instead of dropped. A delay and a partition replace each other.
         """
+        assert not (at_next_write and delay_ms)
+        if delay_ms and not self.delay_ms:
+            self.heal()
+        self._set_delay(delay_ms)
         if self._ending is not None:
             self._ending.cancel()
         loop = asyncio.get_running_loop()
         # Store the time, because for a delay below 1 ms, uvloop returns a handle without `when`.
         self._ending, self._end_s = loop.call_later(seconds, self.heal), loop.time() + seconds
-        if at_next_write and not self.is_active:
+        if delay_ms:
+            logger.warning(
+                "this node is slow on request: it delays each round trip to its peers",
+                delay_ms=delay_ms, seconds=round(seconds), advice="`mufakat heal` ends the delay",
+            )  # fmt: skip
+        elif at_next_write and not self.is_active:
             self.is_armed = True
         elif not self.is_active:
             self._activate()
 
     def heal(self) -> bool:
-        """Ends the partition. Returns False if there was none."""
+        """Ends the partition or the delay. Returns False if there was neither."""
         if self._ending is None:
             return False
         self._ending.cancel()
@@ -72,7 +88,8 @@ class Partition:
         for stream, closing in self._streams.items():
             if closing is not None:
                 stream.abort()
-        logger.warning("the requested partition has ended")
+        logger.warning("the requested delay has ended" if self.delay_ms else "the requested partition has ended")
+        self._set_delay(0)
         return True
 
     def before_sending(self, message: PeerMessage | Beacon) -> None:
@@ -86,6 +103,7 @@ class Partition:
     def watching(self, stream: Stream) -> Iterator[None]:
         """Applies the partition to a stream while the block runs."""
         self._streams[stream] = None
+        stream.delay_s = self.delay_ms / 1000
         if self.is_active:
             self._mute(stream)
         try:
@@ -104,10 +122,17 @@ class Partition:
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
         """The client middleware for all requests to peers."""
+        if self.delay_ms:
+            await asyncio.sleep(self.delay_ms / 1000)
         if not self.is_active:
             return await send(request)
         await self.wait_given_up()
         raise aiohttp.ClientConnectionError("this node is partitioned")
+
+    def _set_delay(self, delay_ms: int) -> None:
+        self.delay_ms = delay_ms
+        for stream in self._streams:
+            stream.delay_s = delay_ms / 1000
 
     def _activate(self) -> None:
         self.is_active, self.is_armed = True, False

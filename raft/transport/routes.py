@@ -17,6 +17,7 @@ cluster, or if no group of this node accepts its requests (`raft.admission.trust
 on the client port, because a user may have confused the two ports.
 """
 
+import asyncio
 import hmac
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -123,8 +124,10 @@ class PeerListener:
 
     @web.middleware
     async def _filter(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        """Drops the request if this node is partitioned."""
+        """Delays or drops the request if this node has a requested partition."""
         partition = self._peers.partition
+        if partition.delay_ms:
+            await asyncio.sleep(partition.delay_ms / 1000)
         if not partition.is_active:
             return await handler(request)
         await partition.wait_given_up()

@@ -23,11 +23,13 @@ repaired. So both sides detect silence:
 
 import asyncio
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from struct import Struct
 
 from mufakat_server.common.net.keepalive import unacknowledged_bytes
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+
+from .delay import DelayLine
 
 #: A stream is broken if sent data stays unacknowledged for this long. A longer election timeout replaces this value.
 SILENCE_MS = 1_000
@@ -72,6 +74,10 @@ class Stream(asyncio.Protocol):
         self.is_full = False
         #: True if all frames are dropped in both directions (`raft.transport.partition`). Never reset.
         self.is_muted = False
+        #: The requested delay of all incoming bytes (`raft.transport.partition`).
+        self.delay_s = 0.0
+        #: Exists from the first delayed byte on.
+        self._delayed: DelayLine | None = None
         self._loop = asyncio.get_running_loop()
         #: Completes when the connection is closed. The result is the error, or None.
         self.ended: asyncio.Future[BaseException | None] = self._loop.create_future()
@@ -115,8 +121,12 @@ class Stream(asyncio.Protocol):
         if not self.ended.done():
             self._transport.abort()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes, is_due: bool = False) -> None:
         if self.is_muted:
+            return
+        if (self.delay_s or (self._delayed and self._delayed.held_bytes)) and not is_due:
+            self._delayed = self._delayed or DelayLine(self._transport, partial(self.data_received, is_due=True))
+            self._delayed.add(data, self.delay_s)
             return
         unread, transport = self._unread, self._transport
         unread += data
@@ -181,7 +191,15 @@ class Stream(asyncio.Protocol):
         self.is_full = False
         self._on_writable()
 
+    def eof_received(self) -> None:
+        # The transport closes now. The held frames may contain the handover of a leader that stops.
+        if self._delayed is not None:
+            self.data_received(self._delayed.take_all(), is_due=True)
+
     def connection_lost(self, error: Exception | None) -> None:
+        if self._delayed is not None:
+            self._delayed.take_all()
+            self._delayed = None
         if self._pinging is not None:
             self._pinging.cancel()
         if not self.ended.done():

@@ -16,6 +16,8 @@ from mufakat_server.services.base.node.context import NodeContext
 
 PARTITION_SECONDS_DEFAULT = 60
 PARTITION_SECONDS_MAX = 3_600
+#: The delays of two nodes add up, and their sum must stay below the time that a stream waits for a pong.
+DELAY_MS_MAX = 2_000
 
 operations = Operations()
 
@@ -33,17 +35,21 @@ class PartitionBody(NodeBody):
     at_next_write: Annotated[
         bool, Meta(description="begin only when this node next sends a write to a peer, so that the write is lost")
     ] = False
+    delay_ms: Annotated[
+        int, Meta(ge=0, le=DELAY_MS_MAX, description="if above 0, drop nothing, but add this to each round trip")
+    ] = 0
 
 
 class PartitionState(Struct):
-    """A partition that was requested. `active` is false while it waits for the next write."""
+    """A requested partition. `active` is false while it waits for the next write, or only delays messages."""
 
     active: bool
     seconds_left: float
+    delay_ms: int
 
 
 class Partitioned(Answer, kw_only=True):
-    """`partition` has `seconds_left`, and `active`, which is false while the partition waits for the next write."""
+    """`partition` has `seconds_left`, `delay_ms`, and `active`, which is true while messages are dropped."""
 
     node: str
     partition: PartitionState
@@ -58,9 +64,10 @@ class Healed(Answer, kw_only=True):
 
 @operations.answers("admin.partition", post("/admin/partition"), right="admin", example={"seconds": 30})
 async def partition(call: Call, body: PartitionBody) -> Partitioned:
-    """Cut this node off from all its peers, while clients still reach it.
+    """Cut this node off from all its peers or delay its messages, while clients still reach it.
 
-    The node drops messages silently. A second request sets a new end. The node needs `MUFAKAT_ALLOW_PARTITIONS`.
+    The node drops messages silently. A second request sets a new end and a new delay. The node needs
+    `MUFAKAT_ALLOW_PARTITIONS`.
     """
     context = call.context
     _check_node(context, body)
@@ -70,14 +77,17 @@ async def partition(call: Call, body: PartitionBody) -> Partitioned:
             f"Partitions are disabled on {context.node_id}. On a test cluster, set MUFAKAT_ALLOW_PARTITIONS=true "
             "and restart the node.",
         )
+    if body.delay_ms and body.at_next_write:
+        raise bad_request("A delay begins at once. Give either `delay_ms` or `at_next_write`.")
     assert context.partition is not None, "the client port opens after the start"
-    context.partition.start(body.seconds, at_next_write=body.at_next_write)
-    return Partitioned(node=context.node_id, partition=PartitionState(context.partition.is_active, body.seconds))
+    context.partition.start(body.seconds, at_next_write=body.at_next_write, delay_ms=body.delay_ms)
+    state = PartitionState(context.partition.is_active, body.seconds, body.delay_ms)
+    return Partitioned(node=context.node_id, partition=state)
 
 
 @operations.answers("admin.heal", post("/admin/heal"), right="admin")
 async def heal(call: Call, body: NodeBody) -> Healed:
-    """End this node's partition."""
+    """End this node's partition or delay."""
     _check_node(call.context, body)
     found = call.context.partition
     return Healed(node=call.context.node_id, healed=found is not None and found.heal())
@@ -92,4 +102,4 @@ def partition_of(context: NodeContext) -> PartitionState | None:
     found = context.partition
     if found is None or (seconds_left := found.seconds_left) is None:
         return None
-    return PartitionState(found.is_active, round(seconds_left, 1))
+    return PartitionState(found.is_active, round(seconds_left, 1), found.delay_ms)

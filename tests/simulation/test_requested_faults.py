@@ -59,7 +59,7 @@ def test_the_write_of_an_isolated_leader_stays_uncommitted_and_is_replaced(world
     leader, other, _ = roles(world)
     ask(world, leader, "/admin/partition", {"at_next_write": True})
     world.sleep(20)
-    assert ask(world, leader, "/status")["partition"] == {"active": False, "seconds_left": 40.0}
+    assert ask(world, leader, "/status")["partition"] == {"active": False, "seconds_left": 40.0, "delay_ms": 0}
     assert roles(world)[0] == leader
 
     assert acquire(world, leader, "A")["reason"] == "outcome_unknown"
@@ -145,6 +145,56 @@ def test_an_invalid_partition_is_rejected(world, body):
     assert ask(world, "n1", "/status")["partition"] is None
 
 
+@pytest.mark.parametrize("body", [{"delay_ms": -1}, {"delay_ms": 2001}, {"delay_ms": 1, "at_next_write": True}])
+def test_an_invalid_delay_is_rejected(world, body):
+    assert ask(world, "n1", "/admin/partition", body)["code"] == 400
+    assert ask(world, "n1", "/status")["partition"] is None
+
+
+def test_a_delay_is_added_once_to_a_round_trip_and_ends_by_itself(world):
+    def write_seconds(key):
+        began = world.loop.time()
+        assert acquire(world, leader, key)["ok"]
+        return world.loop.time() - began
+
+    leader = roles(world)[0]
+    ask(world, leader, "/admin/partition", {"delay_ms": 150, "seconds": 1})
+
+    assert ask(world, leader, "/status")["partition"] == {"active": False, "seconds_left": 1.0, "delay_ms": 150}
+    assert 0.15 <= write_seconds("A") < 0.2
+    world.sleep(1.1)
+    assert write_seconds("B") < 0.05
+    assert ask(world, leader, "/status")["partition"] is None
+
+
+def test_a_delay_and_a_partition_replace_each_other(world):
+    name = roles(world)[1]
+    ask(world, name, "/admin/partition", {"delay_ms": 150})
+
+    ask(world, name, "/admin/partition", {})
+    assert ask(world, name, "/status")["partition"] == {"active": True, "seconds_left": 60.0, "delay_ms": 0}
+    world.until(lambda: not connected(world, name), 3, "the node is cut off")
+    ask(world, name, "/admin/partition", {"delay_ms": 150})
+    wait_reconnected(world)
+
+    assert acquire(world, name, "A")["ok"]
+    assert ask(world, name, "/admin/heal", {})["healed"]
+
+
+def test_the_group_survives_the_longest_delay_of_its_leader(world):
+    leader, other, _ = roles(world)
+    ask(world, leader, "/admin/partition", {"delay_ms": 2000})
+    world.sleep(30)
+    assert acquire(world, other, "A")["ok"]
+
+    ask(world, leader, "/admin/heal", {})
+    # The frames that are already held keep their delay.
+    world.sleep(2)
+    wait_reconnected(world)
+
+    assert ask(world, leader, "/lock/status?key=A")["held"]
+
+
 def test_only_the_named_node_heals(world):
     ask(world, "n1", "/admin/partition", {"node": "n1"})
 
@@ -159,6 +209,7 @@ def test_a_node_without_the_setting_rejects_a_partition():
         answer = ask(world, "n1", "/admin/partition", {})
 
         assert (answer["code"], "MUFAKAT_ALLOW_PARTITIONS" in answer["detail"]) == (403, True)
+        assert ask(world, "n1", "/admin/partition", {"delay_ms": 150})["code"] == 403
         status = ask(world, "n1", "/status")
         assert (status["partition"], status["partitions_allowed"]) == (None, False)
         assert acquire(world, "n1", "A")["ok"]

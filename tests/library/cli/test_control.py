@@ -79,6 +79,7 @@ def run(line: str, **environ: str) -> Result:
 def test_constants_equal_those_of_the_server():
     assert partitions.PARTITION_SECONDS_DEFAULT == partition.PARTITION_SECONDS_DEFAULT
     assert partitions.PARTITION_SECONDS_MAX == partition.PARTITION_SECONDS_MAX
+    assert partitions.DELAY_MS_MAX == partition.DELAY_MS_MAX
     assert tuple(GROUPS) == transfer_leader.GROUPS
 
 
@@ -90,6 +91,21 @@ def test_partition_says_when_it_ends_in_the_syntax_of_the_user(site):
         "b is cut off from its peers.\n"
         "The partition ends in 1 min 30 s, or with `docker compose exec a mufakat heal`.\n"
     )
+
+
+def test_a_delay_is_sent_in_milliseconds_and_costs_no_majority(site):
+    done = run("partition a b --delay 0.15")
+
+    assert [150, 150] == [body["delay_ms"] for _, body in site.asked]
+    assert done.stdout.startswith("a needs 150 ms longer for each round trip") and not done.stderr
+
+
+def test_a_delay_names_the_node_whose_release_lacks_it(site):
+    site.failures["b"] = Answer(400, {"reason": "bad_request", "detail": "Unknown field `delay_ms`."})
+
+    done = run("partition b --delay 0.15")
+
+    assert 1 == done.exit_code and "b: It runs the release 1.0, which lacks --delay" in done.stderr
 
 
 def test_partition_at_the_next_write_is_not_reported_as_begun(site):
@@ -122,6 +138,8 @@ def test_the_only_voter_keeps_its_majority(site):
     [
         ("partition a x\x1b", {}, 2, "There is no node `x\\u001b`. The nodes are a, b, c."),
         ("partition a --seconds 3601", {}, 2, "not in the range"),
+        ("partition a --delay 150", {}, 2, "at most 2 seconds"),
+        ("partition a --delay 1 --at-next-write", {}, 2, "either --delay or --at-next-write"),
         ("partition", {}, 2, "Missing argument"),
         ("partition a b", {"b": status(partitions_allowed=False)}, 1, "disabled on b, so nothing was changed"),
         ("partition a b", {"b": status()}, 1, "b runs the release 1.0, which lacks this command"),

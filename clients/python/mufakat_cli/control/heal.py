@@ -15,7 +15,7 @@ from .nodes import check_known, raise_failures
 @click.argument("node_ids", metavar="[NODE]...", nargs=-1)
 @with_cluster_and_json
 def command(cluster: Cluster, node_ids: tuple[str, ...]) -> None:
-    """End the partition of each NODE, or of all nodes. This needs no majority.
+    """End the partition or the delay of each NODE, or of all nodes. This needs no majority.
 
     A node that does not respond is an error only if you name it. If authentication is on, this requires the role
     `admin`.

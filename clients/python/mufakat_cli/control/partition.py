@@ -1,9 +1,9 @@
-"""The `mufakat partition` command, which cuts nodes off from their peers for a limited time."""
+"""The `mufakat partition` command, which cuts nodes off from their peers or slows them down for a limited time."""
 
 from collections.abc import Sequence
 
 import click
-from msgspec import convert, structs
+from msgspec import convert
 
 from ..advice import suggest
 from ..cluster_view import ClusterView, NodeView
@@ -12,11 +12,13 @@ from ..errors import CommandFailed
 from ..output import print_json, seconds, visible, warn
 from ..reports import PartitionReport
 from ..site import Site
+from ..values import Seconds
 from .nodes import check_known, check_release, raise_failures
 
-#: These equal the default and the limit of `POST /admin/partition`.
+#: These equal the default and the limits of `POST /admin/partition`.
 PARTITION_SECONDS_DEFAULT = 60
 PARTITION_SECONDS_MAX = 3_600
+DELAY_MS_MAX = 2_000
 
 
 @click.command("partition")
@@ -31,33 +33,55 @@ PARTITION_SECONDS_MAX = 3_600
     help="The partition ends by itself this many seconds from now.",
 )
 @click.option("--at-next-write", is_flag=True, help="Begin only when the node next sends a write to a peer.")
+@click.option(
+    "--delay",
+    type=Seconds(above=True, most=DELAY_MS_MAX / 1000),
+    help="Drop nothing, but add this time to each round trip to a peer, such as 0.15.",
+)
 @with_cluster_and_json
-def command(cluster: Cluster, node_ids: tuple[str, ...], *, length_seconds: int, at_next_write: bool) -> None:
-    """Cut each NODE off from all its peers, while clients still reach it.
+def command(
+    cluster: Cluster, node_ids: tuple[str, ...], *, length_seconds: int, at_next_write: bool, delay: float | None
+) -> None:
+    """Cut each NODE off from all its peers, while clients still reach it. With --delay, only slow it down.
 
     The nodes need the setting MUFAKAT_ALLOW_PARTITIONS. If authentication is on, this requires the role `admin`.
     """
-    cluster.finish(_partition(cluster, [*dict.fromkeys(node_ids)], length_seconds, at_next_write=at_next_write))
+    if delay and at_next_write:
+        raise click.UsageError("A delay begins at once. Give either --delay or --at-next-write.")
+    named, delay_ms = [*dict.fromkeys(node_ids)], max(1, round(1000 * delay)) if delay else 0
+    cluster.finish(_partition(cluster, named, length_seconds, at_next_write=at_next_write, delay_ms=delay_ms))
 
 
-async def _partition(cluster: Cluster, node_ids: Sequence[str], length_seconds: int, *, at_next_write: bool) -> None:
+async def _partition(
+    cluster: Cluster, node_ids: Sequence[str], length_seconds: int, *, at_next_write: bool, delay_ms: int
+) -> None:
     async with Site(cluster.connection_info) as site:
         view = await site.fetch_view()
         _check(view, node_ids)
         body = {"seconds": length_seconds, "at_next_write": at_next_write}
+        # A node of release 0.2.0 rejects this field, even with the value 0.
+        if delay_ms:
+            body["delay_ms"] = delay_ms
         done, failed = await site.ask_each(node_ids, "admin.partition", body)
+    for node, error in failed.items():
+        if "`delay_ms`" in error.message:
+            message = f"It runs the release {view.reports[node].version}, which lacks --delay. Upgrade it."
+            failed[node] = CommandFailed(message, error.response)
     partitions = {node: convert(response["partition"], PartitionReport) for node, response in done.items()}
-    losing = view.lost_to_partitions(partitions) if partitions else {}
+    losing = view.lost_to_partitions(partitions) if partitions and not delay_ms else {}
     document = {
         "ok": True,
-        "partitions": {node: structs.asdict(each) for node, each in partitions.items()},
+        "partitions": {node: response["partition"] for node, response in done.items()},
         "without_majority": [*losing],
     }
     if partitions and not cluster.is_json:
         for node, partition in partitions.items():
             when = "is cut off from its peers" if partition.active else "will be cut off at its next write to a peer"
+            if delay_ms:
+                when = f"needs {delay_ms} ms longer for each round trip to a peer"
             click.echo(visible(f"{node} {when}."))
-        click.echo(visible(f"The partition ends in {seconds(length_seconds)}, or with {suggest('heal')}."))
+        fault = "delay" if delay_ms else "partition"
+        click.echo(visible(f"The {fault} ends in {seconds(length_seconds)}, or with {suggest('heal')}."))
     for group, cut in losing.items():
         warn(f"`{group}` has no majority without {', '.join(cut)}, so it rejects requests during the partition.")
     if failed:
