@@ -20,6 +20,7 @@ from pathlib import Path
 
 from bench.faults.delayed_namespaces import SlowNetworks
 from bench.faults.namespaces import NoNamespaces
+from bench.faults.slow_sync import set_sync
 from bench.formats import table
 from bench.nodes import Nodes
 from bench.program import run_program
@@ -50,13 +51,6 @@ def leader(nodes: Nodes) -> tuple[int, int]:
             if not isinstance(told, str) and told.groups["lock"].role == "leader":
                 return told.groups["lock"].term, number
     raise TimeoutError("the group has no leader")
-
-
-def set_sync(file: Path, milliseconds: int) -> None:
-    """Sets the fsync delay. The file is replaced atomically because the nodes read it all the time."""
-    new = file.with_suffix(".new")
-    new.write_text(str(milliseconds))
-    new.replace(file)
 
 
 def without_leader(nodes: Nodes) -> str:

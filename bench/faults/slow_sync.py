@@ -1,6 +1,7 @@
 """Runs a Python program with a simulated slow disk: `python -m bench.faults.slow_sync FILE PROGRAM ARGUMENT...`
 
-FILE contains the minimum duration of an fsync in milliseconds. It is read again for every fsync.
+FILE contains the minimum duration of an fsync in milliseconds. It is read again for every fsync, and while one waits.
+So `inf` hangs the disk until the file changes.
 """
 
 import os
@@ -10,6 +11,15 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+REREAD_SECONDS = 0.1
+
+
+def set_sync(file: Path, milliseconds: float) -> None:
+    """Sets the fsync delay. The file is replaced atomically because the nodes read it all the time."""
+    new = file.with_suffix(".new")
+    new.write_text(str(milliseconds))
+    new.replace(file)
+
 
 def slowed(sync: Callable[[int], None], file: Path) -> Callable[[int], None]:
     """Wraps `sync` so that it takes at least the time in `file`."""
@@ -17,7 +27,8 @@ def slowed(sync: Callable[[int], None], file: Path) -> Callable[[int], None]:
     def slow(descriptor: int) -> None:
         began = time.perf_counter()
         sync(descriptor)
-        time.sleep(max(0.0, began + float(file.read_text()) / 1000 - time.perf_counter()))
+        while (left_s := began + float(file.read_text()) / 1000 - time.perf_counter()) > 0:
+            time.sleep(min(left_s, REREAD_SECONDS))
 
     return slow
 
