@@ -56,7 +56,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-admission sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-limited bench-writer bench-transfer bench-backlog
+.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
@@ -233,6 +233,9 @@ bench-peers: $(DEV)  ## compare with etcd and NATS (about eight minutes, needs G
 
 bench-busy: $(DEV)  ## compare with etcd on a busy host (about 14 minutes): ONLY=pauses|loops|idle|killed|frozen RUNS=n
 	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
+
+bench-sick: $(DEV)  ## compare with etcd while one node is sick (about 2 minutes): ONLY=leader|follower|disk RUNS=n
+	@$(BIN)/python -m bench.sick $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
 
 bench-limited: $(DEV)  ## count elections in containers with 0.2 processors each, for five minutes: SECONDS=n
 	@$(BIN)/python -m bench.busy.containers $(if $(SECONDS),--seconds $(SECONDS))

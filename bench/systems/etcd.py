@@ -23,15 +23,23 @@ def leads(address: Address) -> bool:
     return bool(status.get("leader") == status["header"]["member_id"])
 
 
+def client_ports(nodes: int) -> range:
+    """Each server listens for its peers on the port after its client port."""
+    return range(FIRST_PORT, FIRST_PORT + 2 * nodes, 2)
+
+
 class Etcd:
     """Implements `System`."""
 
     name = ETCD
 
     @contextmanager
-    def running(self, nodes: int) -> Iterator[Sequence[Address]]:
-        ports = range(FIRST_PORT, FIRST_PORT + 2 * nodes, 2)
-        members = ",".join(f"s{port}=http://127.0.0.1:{port + 1}" for port in ports)
+    def running(self, nodes: int, proxy_ports: Sequence[int] = ()) -> Iterator[Sequence[Address]]:
+        """With `proxy_ports`, the servers reach each other at these ports."""
+        ports = client_ports(nodes)
+        peer_ports = proxy_ports or [port + 1 for port in ports]
+        advertised = {port: f"http://127.0.0.1:{peer}" for port, peer in zip(ports, peer_ports, strict=True)}
+        members = ",".join(f"s{port}={url}" for port, url in advertised.items())
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-")))
             for port in ports:
@@ -39,7 +47,7 @@ class Etcd:
                 options = {
                     "name": f"s{port}", "data-dir": folder / str(port), "initial-cluster": members,
                     "listen-client-urls": client, "advertise-client-urls": client,
-                    "listen-peer-urls": peer, "initial-advertise-peer-urls": peer, "log-level": "error",
+                    "listen-peer-urls": peer, "initial-advertise-peer-urls": advertised[port], "log-level": "error",
                 }  # fmt: skip
                 command = (program("etcd"), *(f"--{option}={value}" for option, value in options.items()))
                 stack.enter_context(running(command, folder / f"{port}.log"))
