@@ -173,7 +173,8 @@ class RaftNode(Driver[StateMachineT]):
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
         if self.closed is not None and not (is_cleanup and self._is_draining):
             future.set_exception(self.closed)
-        elif self.is_disk_full or self.stuck_reason:
+        elif self.is_disk_full or (self.stuck_reason and not is_cleanup):
+            # A stuck node may never see the result of a command. A cleanup needs none, and the others commit it.
             future.set_exception(self._disk_error())
         elif size > COMMAND_BYTES_MAX:
             future.set_exception(TooLarge(f"the command has {size} bytes; send at most {COMMAND_BYTES_MAX}"))

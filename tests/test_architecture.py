@@ -186,14 +186,15 @@ RAFT_INTERFACE = (
     "raft.replica", "raft.hooks", "raft.state_machine", "raft.errors", "raft.core.errors", "raft.core.types",
     "raft.core.quorum", "raft.payload_refs", "raft.yielding", "raft.group_identity", "raft.cluster_id",
     "raft.reporting.status.NodeStatus", "raft.requests.flow_control", "raft.requests.deadlines.StepTimer",
-    "raft.requests.deadlines.step_timeout",
+    "raft.requests.deadlines.step_timeout", "raft.health.verdict.Verdict",
 )  # fmt: skip
 #: Code that operates the node may also use these. Partitions and data directories belong to no replica.
 OPERATORS = ("services.operations", "services.base.node", "services.server", "services.compat.detection")
 RAFT_FOR_OPERATORS = (
     "raft.administration", "raft.peer_messages.MemberChange", "raft.reporting.election_history.ElectionRecord",
     "raft.reporting.election_history.StepName", "raft.reporting.observers", "raft.storage", "raft.joining.is_empty",
-    "raft.core.membership.decode_configuration", "raft.transport.partition",
+    "raft.core.membership.decode_configuration", "raft.transport.partition", "raft.health.sickness",
+    "raft.health.wall_clock.WallClock",
 )  # fmt: skip
 
 

@@ -21,7 +21,7 @@ class Level(Struct, frozen=True, array_like=True):
 class Figures(Struct, frozen=True, array_like=True):
     """One node's measurements. The levels exist only during an examination."""
 
-    #: False while the node starts, joins or stops. It may then be slow or disconnect without being sick.
+    #: False while the node starts, stops or is partitioned on request. Delays and disconnects are then no symptom.
     is_serving: bool = True
     #: The age of the oldest unfinished write to a log.
     write_age_ms: int = 0

@@ -85,7 +85,9 @@ class Monitor:
         self._logged: dict[NodeId, str] = {}
         self._members: set[NodeId] = set()
         self._on_configuration()
-        links.on_report, links.on_connected = self._on_report, self._report
+        links.report_listeners.append(self._on_report)
+        links.stream_listeners.append(self._report)
+        links.partition.listeners.append(self._report)
         verdict.listeners.append(self._on_verdict)
         for replica in self._replicas:
             replica.on_pulse(partial(self._on_pulse, replica))
@@ -173,6 +175,7 @@ class Monitor:
 
     def _figures(self, now_ms: int) -> Figures:
         is_serving = all([each.is_current and each.closed is None for each in self._replicas])
+        is_serving &= not self._links.partition.is_active
         if (found := self._examination) is None:
             return Figures(is_serving)
         unsteady = tuple([name for name, peer in self._peers.items() if peer.losses_ms and peer.is_unsteady(now_ms)])

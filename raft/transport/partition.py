@@ -11,7 +11,7 @@ The partition exists only in this process, so a restart ends it. Peers need not 
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 import aiohttp
@@ -38,6 +38,8 @@ class Partition:
         self.is_armed = False
         #: The time that is added to each round trip. It is 0 while the partition is active or armed.
         self.delay_ms = 0
+        #: Called when a partition begins. They can still send one message.
+        self.listeners: list[Callable[[], None]] = []
         self._ending: asyncio.TimerHandle | None = None
         self._end_s = 0.0
         self._healed = asyncio.Event()
@@ -137,6 +139,8 @@ class Partition:
     def _activate(self) -> None:
         self.is_active, self.is_armed = True, False
         self._healed.clear()
+        for listener in self.listeners:
+            listener()
         for stream in [stream for stream, closing in self._streams.items() if closing is None]:
             self._mute(stream)
         logger.warning(

@@ -84,9 +84,10 @@ class Peers:
         self.partition = Partition(self.timeouts)
         self.tls = tls
         self.links: dict[NodeId, PeerLink] = {}
-        #: Set by `raft.health`. They are called with each report of a peer, and after each new stream.
-        self.on_report: Callable[[NodeId, bytes], None] = lambda peer, body: None
-        self.on_connected: Callable[[], None] = lambda: None
+        #: Called with each report of a peer (`raft.health`).
+        self.report_listeners: list[Callable[[NodeId, bytes], None]] = []
+        #: Called after each new stream, in either direction.
+        self.stream_listeners: list[Callable[[], None]] = []
         self._known = known
         self._observers = observers
         self._on_failure = on_failure
@@ -131,7 +132,7 @@ class Peers:
                 timeouts=self.timeouts,
                 partition=self.partition,
                 tls=self.tls,
-                on_connected=self.on_connected,
+                on_connected=self._on_connected,
             )
             link.start(self._on_failure)
             self._update_link(peer)
@@ -159,7 +160,11 @@ class Peers:
         if peer not in self.links:
             self.sync()
         self._update_link(peer)
-        self.on_connected()
+        self._on_connected()
+
+    def _on_connected(self) -> None:
+        for listener in self.stream_listeners:
+            listener()
 
     def stream_closed(self, peer: NodeId, claims: PeerClaims) -> None:
         left = self._streams[peer] = [each for each in self._streams[peer] if each is not claims]

@@ -242,7 +242,8 @@ class PeerListener:
         link = self._peers.links.get(peer)
         for group, message in messages:
             if group == REPORTS and type(message) is Beacon:
-                self._peers.on_report(peer, message.body)
+                for listener in self._peers.report_listeners:
+                    listener(peer, message.body)
                 continue
             node = self._nodes.get(group)
             if node is None or message.sender != peer:

@@ -339,6 +339,9 @@ class Plan(SimpleNamespace):
         if load and load.is_alone:
             settings |= DEFAULT_TIMEOUTS
             adapts |= load.grows
+            if load.kind == "pauses of the leader":
+                # These pauses are frequent enough to make the leader sick. They must still cause no timeout.
+                settings["MUFAKAT_SICK_LEADER_TRANSFER"] = "false"
             self.faults, self.late_us = {}, 0
             self.duration_s = load.timeouts * self.timeout_ms / 1000
             self.think_s = max(self.think_s, 0.1)

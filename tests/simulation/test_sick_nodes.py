@@ -50,7 +50,7 @@ def keep_writing(world):
     async def read():
         while True:
             with suppress(aiohttp.ClientError):
-                await request(world.url("n1") + "/cache/get?key=key")
+                await request(world.url("n1") + "/cache/get", {"key": "key"})
             await asyncio.sleep(0.2)
 
     for work in (write, read):
@@ -159,18 +159,22 @@ def test_a_slow_node_reads_correctly_votes_when_needed_and_gets_its_lease_back()
             if value == 2:
                 world.nodes["n3"].kill()
             post(world, "n2", "/cache/put", key="key", val=value)
-            assert world.run(request(world.url("n1") + "/cache/get?key=key"))[1]["val"] == value
+            assert post(world, "n1", "/cache/get", key="key")["val"] == value
 
         world.heal()
 
         world.until(world.nodes["n1"].context.nodes["cache"].may_serve_locally, 20, "n1 has a lease")
 
 
-def test_clean_restarts_make_no_node_sick():
-    with cluster("n2", "lock") as world:
+@pytest.mark.parametrize("is_restart", [True, False])
+def test_clean_restarts_and_requested_partitions_make_no_node_sick(is_restart):
+    with cluster("n2", "lock", MUFAKAT_ALLOW_PARTITIONS="true") as world:
         for _ in range(4):
-            world.nodes["n1"].stop()
-            world.sleep(1)
+            if is_restart:
+                world.nodes["n1"].stop()
+            else:
+                post(world, "n1", "/admin/partition", seconds=2)
+            world.sleep(2)
             world.nodes["n1"].start()
             world.sleep(1)
 
