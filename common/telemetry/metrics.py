@@ -106,6 +106,7 @@ class Metrics:
     mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")
     mufakat_disk_margin_bytes = GaugeFamily("Free space below which the queues reject sends")
 
+    mufakat_sick = GaugeFamily("1 for each member that this node finds sick, which may be itself", "member", "cause")
     mufakat_peer_connected = GaugeFamily("1 while this node has a connection to the peer", "peer")
     mufakat_partitioned = GaugeFamily("1 while this node is cut off from its peers on request")
     mufakat_peer_round_trip_seconds = HistogramFamily("Time from sending a message to the peer to its reply", "peer")

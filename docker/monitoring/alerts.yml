@@ -18,6 +18,33 @@ groups:
           runbook: docs/monitoring.md#mufakatnodedown
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeDown"
 
+      # All nodes report a sick member. The range bridges the gaps between relapses. A full disk is stuck too, but
+      # has its own alert.
+      - alert: MufakatNodeSick
+        expr: |
+          max by (cluster, member, cause) (max_over_time(mufakat_sick[1m]))
+            unless on (cluster, member, cause) (
+              mufakat_sick{cause="stuck_disk"} and on (cluster, instance) mufakat_disk_full == 1
+            )
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.member }} is sick: {{ $labels.cause | reReplaceAll "_" " " }}'
+          description: It is clearly worse than its peers. `mufakat doctor` shows the measurements.
+          runbook: docs/monitoring.md#mufakatnodesick
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeSick"
+
+      # A node that crashes every few minutes is neither down nor sick. This counter grows steadily from each start.
+      # Unlike the start time of the process, it exists on all operating systems.
+      - alert: MufakatNodeRestarts
+        expr: resets(event_loop_lag_seconds_count{job="mufakat"}[30m]) >= 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} restarts repeatedly"
+          description: It has started {{ $value }} times in 30 minutes.
+          runbook: docs/monitoring.md#mufakatnoderestarts
+          runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeRestarts"
+
       # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
       - alert: MufakatNotWatched
         expr: absent(up{job="mufakat"})

@@ -27,6 +27,23 @@ tests:
           - {labels: '{alertname="MufakatNoLeader", group="lock"}', value: 1}
           - {labels: '{alertname="MufakatNoLeader", group="queue"}', value: 1}
 
+  - name: two nodes report a sick member, one of them with a gap, and another member is sick only briefly
+    interval: 1m
+    input_series:
+      - {series: 'mufakat_sick{instance="a", member="node1", cause="slow_network"}', values: 1x5}
+      - {series: 'mufakat_sick{instance="b", member="node1", cause="slow_network"}', values: 1 1 stale 1 1 1}
+      - {series: 'mufakat_sick{instance="a", member="node2", cause="slow_disk"}', values: _ _ 1 1 stale}
+    alert_rule_test:
+      - alertname: MufakatNodeSick
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, member: node1, cause: slow_network}
+            exp_annotations:
+              summary: "node1 is sick: slow network"
+              description: It is clearly worse than its peers. `mufakat doctor` shows the measurements.
+              runbook: docs/monitoring.md#mufakatnodesick
+              runbook_url: /alerts?search=MufakatNodeSick
+
   - name: one disk has room for ten hours more, and another one swings
     interval: 10m
     input_series:

@@ -158,6 +158,9 @@ RAFT = Board("mufakat-raft", "Mufakat: Raft", "Leaders, logs, disks and the netw
               {"{{instance}}": "rate(event_loop_pause_seconds_sum{@}[rate])"}, "percentunit", red=0.05),
         Panel("Election timeout", "It grows while hosts, disks or the network are slow, so that the leader stays.",
               {"{{group}} {{instance}}": "raft_election_timeout_seconds{@}"}, "s"),
+        Panel("Sick nodes", "Nodes that are clearly worse than their peers, with the cause.",
+              {"{{member}} {{cause}}": "max by (member, cause) (mufakat_sick{@})"
+               ' or on () label_replace(vector(0), "member", "none", "", "")'}, kind="stack"),
     ),
 ))  # fmt: skip
 

@@ -112,6 +112,27 @@ def test_sixth_leader_change_is_more_than_a_rolling_restart_of_five_nodes_causes
         alerts.after(1, alert("LeaderChanges", group="lock"))
 
 
+def test_wrong_clock_fires_one_alert_although_all_nodes_report_it():
+    with recorded("lock") as (world, alerts):
+        world.nodes["n2"].wall_beginning_us += 3_600_000_000
+        alerts.after(2.5)
+        alerts.after(1.5, alert("NodeSick", member="n2", cause="wrong_clock"))
+
+        world.nodes["n2"].wall_beginning_us -= 3_600_000_000
+        alerts.after(2)
+
+
+@pytest.mark.parametrize("period_minutes", [1, 5])
+def test_node_crashes_too_seldom_to_be_sick(period_minutes):
+    with recorded("lock") as (world, alerts):
+        _, node, _ = leader_first(world, "lock")
+        for expected in ([], [], [], [], [alert("NodeRestarts", instance=node.name)]):
+            node.kill()
+            world.sleep(1)
+            node.start()
+            alerts.after(period_minutes, *expected)
+
+
 def test_follower_that_finds_the_same_leader_again_is_no_leader_change():
     with recorded("lock") as (world, alerts):
         leader, follower, _ = leader_first(world, "lock")
@@ -148,12 +169,14 @@ def test_follower_falls_behind_because_its_disk_hangs():
         slow.disk.hang()
         write_entries(world, leader, MANY_ENTRIES)
         not_applied = alert("ApplyBehind", instance=slow.name, group="lock")
-        alerts.after(4)
-        alerts.after(5, not_applied)
-        alerts.after(2, not_applied, alert("FollowerBehind", instance=leader.name, group="lock", peer=slow.name))
+        sick = alert("NodeSick", member=slow.name, cause="stuck_disk")
+        alerts.after(4, sick)
+        alerts.after(5, sick, not_applied)
+        behind = alert("FollowerBehind", instance=leader.name, group="lock", peer=slow.name)
+        alerts.after(2, sick, not_applied, behind)
 
         world.heal()
-        alerts.after(1)
+        alerts.after(1.5)
 
 
 def test_restarted_leader_with_a_hanging_disk_has_its_log_but_cannot_apply_it():
@@ -168,7 +191,8 @@ def test_restarted_leader_with_a_hanging_disk_has_its_log_but_cannot_apply_it():
         world.sleep(5)
         old.disk.hang()
         world.mend()
-        alerts.after(11, alert("ApplyBehind", instance=old.name, group="lock"))
+        sick = alert("NodeSick", member=old.name, cause="stuck_disk")
+        alerts.after(11, sick, alert("ApplyBehind", instance=old.name, group="lock"))
 
         replica = old.context.nodes["lock"]
         assert replica.core.log.last_index - replica.applier.applied_index > 10_000
@@ -212,7 +236,7 @@ def test_disk_is_full():
         full.disk.is_full = True
         for _ in range(4):
             call(world, "/queue/push", queue="mail", payload="x" * 500_000)
-        alerts.after(3, alert("DiskFull", instance=full.name))
+        alerts.after(4, alert("DiskFull", instance=full.name))
 
         world.heal()
         alerts.after(1)

@@ -121,7 +121,7 @@ def test_queries_use_only_metrics_that_exist():
     named = {name for text in texts for name in re.findall(r"\b(?:\w+_\w+|up|ALERTS)\b(?![(=!])", text)}
 
     assert len(rules) == len(NAMES)
-    assert set() == {name.removesuffix("_bucket").removesuffix("_sum") for name in named} - there
+    assert set() == {re.sub("_(bucket|sum|count)$", "", name) for name in named} - there
 
 
 def test_dashboard_files_are_up_to_date():
