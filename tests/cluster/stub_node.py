@@ -5,6 +5,7 @@ is the first node of the cluster that accepts connections. Its term is its 1-bas
 
 Marker files next to the data directory change the stub's behaviour:
 - `unready`: it reports that it is not ready.
+- `stuck`: it reports that its disk is stuck.
 - `too_new`: it reports data of a newer release, in the words of release 34a1b20.
 - `damaged`: it reports that its data of the group `queue` is damaged.
 - `refuse`: it exits at once with an error message.
@@ -70,6 +71,11 @@ def status() -> dict[str, object]:
         reasons[group] = f"this node takes no part: {TOO_NEW}; start the version that wrote it, or a newer one"
     if (FOLDER / "damaged").exists():
         refused["queue"] = reasons["queue"] = "a checksum is wrong"
+    sick = {}
+    if (FOLDER / "stuck").exists():
+        problem = f"{NODE_ID} is sick: stuck disk"
+        sick[NODE_ID] = {"cause": "stuck_disk", "problem": problem, "evidence": "A write waits.", "advice": ""}
+        reasons = dict.fromkeys(GROUPS, problem)
     return {
         "ok": True,
         "id": NODE_ID,
@@ -83,6 +89,7 @@ def status() -> dict[str, object]:
         "groups": {group: standing() | {"ready": group not in reasons} for group in GROUPS if group not in refused},
         "refused": refused,
         "not_ready": reasons,
+        "sick": sick,
     }
 
 

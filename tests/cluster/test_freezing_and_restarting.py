@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -19,6 +20,7 @@ from mufakat_server.services.tools.launcher.commands.nodes import freeze_nodes, 
 from mufakat_server.services.tools.launcher.commands.restarting import restart_nodes
 from mufakat_server.services.tools.launcher.commands.up_and_down import LauncherContext
 from mufakat_server.services.tools.launcher.errors import ClusterError
+from mufakat_server.services.tools.launcher.inspection.waiting import wait_ready
 from mufakat_server.services.tools.launcher.node_client import NodeClient
 from tests.cluster.load import Clients
 from tests.cluster.tools import (
@@ -161,6 +163,23 @@ def test_restart_refuses_while_another_voter_stays_unready(stubs, monkeypatch):
 
     with pytest.raises(ClusterError, match=r"node1 was not restarted: `lock` .*\(node3 is not ready\)"):
         restart_nodes(stubs, ["node1"])
+
+
+@pytest.mark.long
+def test_restart_leaves_the_healthy_nodes_running_while_a_disk_stays_stuck(stubs, monkeypatch, capsys):
+    monkeypatch.setattr(restarting, "ELECTION_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(restarting, "wait_ready", partial(wait_ready, stuck_seconds=0.2))
+    mark(stubs, "node3", "stuck")
+    before, problem = pids(stubs), "node3 is sick: stuck disk"
+
+    with pytest.raises(ClusterError, match=rf"node1 was not restarted: .*\({problem}\)"):
+        restart_nodes(stubs, ["node1"])
+    with pytest.raises(ClusterError, match=f"Not ready after .*{problem}"):
+        restart_nodes(replace(stubs, timeout_seconds=None), [])
+
+    assert f"[1/3] Restarting node3 (follower; {problem})." in capsys.readouterr().out
+    assert restarted(stubs, before) == ["node3"]
+    assert mufakat(stubs.home, "status").stdout.count(problem) == 1
 
 
 @pytest.mark.long

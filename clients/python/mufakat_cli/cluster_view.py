@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Generic, TypeVar
 
-from .reports import GroupReport, NodeReport, describe_partition, describe_too_old, latest_reports
+from .reports import GroupReport, NodeReport, SickReport, describe_partition, describe_too_old, latest_reports
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class NodeView:
 
     def describe_absence(self) -> str:
         """Returns the `absence` and its remedy as the rest of a sentence about the node. Also describes a partition
-        that waits for the next write. Returns "" if there is nothing to describe."""
+        that waits for the next write or only delays messages. Returns "" if there is nothing to describe."""
         if self.fault == "frozen":
             return f"is frozen; `mufakat thaw {self.id}` resumes it"
         if self.report and (partition := describe_partition(self.report)):
@@ -105,6 +105,31 @@ class ClusterView(Generic[Node]):
     def isolated(self) -> list[str]:
         """The nodes whose partition has begun."""
         return [each.id for each in self.nodes if each.fault == "partitioned"]
+
+    @cached_property
+    def sick(self) -> dict[str, SickReport]:
+        """The nodes that any node finds sick, because a crashed node cannot report itself. A node's own report is
+        preferred. A sickness is omitted if a requested partition or a full disk explains it."""
+        found = {id: sick for report in self.reports.values() for id, sick in report.sick.items()}
+        found |= {id: report.sick[id] for id, report in self.reports.items() if id in report.sick}
+        explained = {(id, cause) for id in self.isolated for cause in ("unstable_connection", "slow_network")}
+        explained |= {(id, "stuck_disk") for id, report in self.reports.items() if report.is_disk_full}
+        return {id: found[id] for id in sorted(found) if (id, found[id].cause) not in explained}
+
+    def sick_with(self, cause: str) -> list[str]:
+        return [id for id, sick in self.sick.items() if sick.cause == cause]
+
+    def shown_state(self, node_id: str, state: str) -> str:
+        """Returns the state for a table. In JSON, a sick node stays "running", because scripts wait for that."""
+        return "sick" if state == "running" and node_id in self.sick else state
+
+    def describe_sick(self) -> list[str]:
+        return [f"{each.problem}. {each.evidence}" for each in self.sick.values()]
+
+    def is_own_verdict(self, node_id: str, reason: str) -> bool:
+        """Returns True if the reason why a node is not ready only says that it is sick."""
+        report = self.reports.get(node_id)
+        return report is not None and node_id in report.sick and report.sick[node_id].problem == reason
 
     @cached_property
     def groups(self) -> list[str]:
@@ -198,7 +223,7 @@ class ClusterView(Generic[Node]):
             ending = [node_id for node_id in running if node_id in node_ids]
             left = len({*working} - {*ending})
             if ending and left < needed <= len(running):
-                missing = [f"{each.id} {_absence(each)}" for each in voters if each.id not in working]
+                missing = [self._why_missing(each) for each in voters if each.id not in working]
                 few = f"only {left}" if left else "none"
                 why = f"without {', '.join(ending)}, {few} of {len(voters)} voters would be available"
                 found.setdefault(f"{why} ({', '.join(missing)})" if missing else why, []).append(f"`{group}`")
@@ -209,8 +234,9 @@ class ClusterView(Generic[Node]):
         voters = {each.id: each for group in groups for each in self.voters(group)}
         return [f"{node_id} {each.describe_absence()}." for node_id, each in voters.items() if each.absence]
 
-
-def _absence(member: NodeView) -> str:
-    if member.absence:
-        return f"is {member.absence}"
-    return "is not ready" if member.report else "does not respond"
+    def _why_missing(self, member: Node) -> str:
+        if member.absence:
+            return f"{member.id} is {member.absence}"
+        if member.id in self.sick_with("stuck_disk"):
+            return self.sick[member.id].problem
+        return f"{member.id} {'is not ready' if member.report else 'does not respond'}"

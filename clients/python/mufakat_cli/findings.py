@@ -8,13 +8,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from shlex import quote
 from types import MappingProxyType
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from .advice import is_kubernetes, kubectl
 from .cluster_view import ClusterView, NodeView, Replica
 from .output import in_bytes, seconds
-from .reports import NodeReport, describe_partition, describe_too_old
+from .reports import NodeReport, describe_partition, describe_too_old, heal_advice
 from .site import NodeResponses, view_of
 from .version import differing
 
@@ -68,6 +68,7 @@ _RECOVER = (
 )
 
 Reports = Mapping[str, NodeReport]
+Response = TypeVar("Response")
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +110,8 @@ def findings_of(
     too_new = dict.fromkeys(group for report in responses.values() for group in report.needed_releases)
     # A requested partition is reported instead of its symptoms, whose advice would be wrong.
     cut, stopped = view.isolated, view.lost_to_partitions()
+    # The same applies to a sick node.
+    unstable = view.sick_with("unstable_connection")
     return [
         *_partitions(responses, stopped),
         *_groups_down(members, groups),
@@ -116,11 +119,13 @@ def findings_of(
         *_too_old(view, too_new),
         # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
         *_leaders(view, {*too_new, *stopped}),
+        *_sick_nodes(view),
+        *_delays(_without(responses, view.sick_with("slow_network"))),
         *_nodes_down(view, groups),
-        *_disconnected_from_leader({node: each for node, each in responses.items() if node not in cut}),
+        *_disconnected_from_leader(_without(responses, [*cut, *unstable])),
         *_not_ready(view, stopped),
         *_damaged_payloads(responses),
-        *_overloads(responses),
+        *_overloads(_without(responses, view.sick_with("slow_processor"))),
         *_token_files(responses),
         *_redis_ports(responses),
         *_disks(responses),
@@ -130,20 +135,43 @@ def findings_of(
         *_single_voter(members),
         *_authentication(responses, addresses),
         *_versions(responses),
-        *_elections(elections, responses, {member.group for member in members if member.node in cut}),
-        *_clocks(elections),
+        *_elections(elections, view, {member.group for member in members if member.node in cut}),
+        *_clocks(_without(elections, view.sick_with("wrong_clock"))),
         *_long_jobs(queues),
         *_blocked_schedules(schedules, queues),
         *_dead_letters(queues),
     ]
 
 
+def _without(responses: Mapping[str, Response], nodes: Collection[str]) -> dict[str, Response]:
+    return {node: each for node, each in responses.items() if node not in nodes}
+
+
 def _partitions(responses: Reports, stopped: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
-    sentences = [f"{node} {text}." for node, report in responses.items() if (text := describe_partition(report))]
+    cut = {node: report for node, report in responses.items() if report.partition and not report.is_slowed}
+    sentences = [f"{node} {describe_partition(report)}." for node, report in cut.items()]
     for group, missing in stopped.items():
         sentences.append(f"`{group}` rejects all requests: it has no majority without {', '.join(missing)}.")
     if sentences:
         yield Finding(" ".join(sentences), "`mufakat heal` ends the partition.")
+
+
+def _delays(responses: Reports) -> Iterator[Finding]:
+    for node, report in responses.items():
+        if report.is_slowed:
+            yield Finding(f"{node} {describe_partition(report)}.", heal_advice(report))
+
+
+def _sick_nodes(view: ClusterView[NodeView]) -> Iterator[Finding]:
+    """A requested delay or an overload tells why the node is slow, so its advice replaces the general one."""
+    for node, sick in view.sick.items():
+        what, report = f"{sick.problem}. {sick.evidence}", view.reports.get(node)
+        if report and report.is_slowed and sick.cause == "slow_network":
+            yield Finding(f"{what} It {describe_partition(report)}.", heal_advice(report))
+        elif report and report.overload and sick.cause == "slow_processor":
+            yield Finding(f"{what} {report.overload['evidence']}", report.overload["advice"])
+        else:
+            yield Finding(what, sick.advice)
 
 
 def _groups_down(members: Sequence[Replica], groups: Iterable[str]) -> Iterator[Finding]:
@@ -256,6 +284,10 @@ def _not_ready(view: ClusterView[NodeView], stopped: Collection[str]) -> Iterato
         if member.known and (member.node in view.isolated or member.group in stopped):
             continue
         if member.node in view.reports and member.group in view.reports[member.node].needed_releases:
+            continue
+        if view.is_own_verdict(member.node, member.why):
+            continue
+        if member.node in view.sick_with("unstable_connection") and member.why.startswith("no leader"):
             continue
         # `_leaders` already reports a group without a leader, but not these causes of it.
         is_cause = "MUFAKAT_NODE_ID" in member.why or _REVERTED in member.why
@@ -418,7 +450,10 @@ def _versions(responses: Reports) -> Iterator[Finding]:
         yield Finding(what, "Upgrade all nodes to the newest release.")
 
 
-def _elections(elections: NodeResponses, responses: Reports, partitioned: Collection[str]) -> Iterator[Finding]:
+def _elections(
+    elections: NodeResponses, view: ClusterView[NodeView], partitioned: Collection[str]
+) -> Iterator[Finding]:
+    responses, sick = view.reports, _without(view.sick, view.sick_with("wrong_clock"))
     counts: dict[str, set[int]] = {}
     for response in [each for each in elections.values() if isinstance(each, dict)]:
         since = response["now"] - ELECTIONS_SECONDS
@@ -431,17 +466,24 @@ def _elections(elections: NodeResponses, responses: Reports, partitioned: Collec
             why = "A node or the network is overloaded, or nodes are crashing."
             if slow := [node for node in _overloaded(responses) if group in responses[node].groups]:
                 why = f"The pauses of {', '.join(slow)} are a likely cause."
+            elif causes := [each.id for each in view.members(group) if each.id in sick]:
+                why = f"The sickness of {', '.join(causes)} is a likely cause."
             elif any(report.partitions_allowed for report in responses.values()):
                 why += " Requested partitions and transfers also cause elections."
             yield Finding(what, f"{why} See `mufakat watch`.")
 
 
 def _clocks(elections: NodeResponses) -> Iterator[Finding]:
+    """Finds the differences that make no node sick, for example between only two nodes or those of older releases."""
     clocks = sorted((response["now"], node) for node, response in elections.items() if isinstance(response, dict))
     if clocks and clocks[-1][0] - clocks[0][0] > CLOCKS_SECONDS:
         (behind_s, behind), (ahead_s, ahead) = clocks[0], clocks[-1]
         what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of the clock of {behind}."
-        yield Finding(what, "The cluster works, but log timestamps are misleading. Synchronize both clocks with NTP.")
+        yield Finding(
+            what,
+            "Synchronize both clocks with NTP. With two nodes, or with releases up to 0.2.0, dates follow the "
+            "leader's clock. Schedules, `not_before` and expiry dates can then be early or late.",
+        )
 
 
 def _long_jobs(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from msgspec import Struct, field, structs
+from msgspec import Struct, field, to_builtins
 from msgspec.json import Decoder
 
 from .output import NONE, in_bytes, seconds
@@ -58,11 +58,22 @@ class Disk(Struct, frozen=True):
     margin_bytes: int = 0
 
 
-class PartitionReport(Struct, frozen=True):
-    """A partition that an admin has requested. `active` is False while it waits for the next write."""
+class PartitionReport(Struct, frozen=True, omit_defaults=True):
+    """A partition that an admin has requested."""
 
+    #: True while messages are dropped. False if the partition waits for the next write, or only delays messages.
     active: bool
     seconds_left: float
+    delay_ms: int = 0
+
+
+class SickReport(Struct, frozen=True):
+    """A node that is clearly worse than its peers. `problem` is a text such as "node1 is sick: slow network"."""
+
+    cause: str
+    problem: str
+    evidence: str
+    advice: str
 
 
 class NodeReport(Struct, frozen=True):
@@ -86,6 +97,8 @@ class NodeReport(Struct, frozen=True):
     #: The recent pauses of the event loop, and their cause if the node is overloaded.
     pauses: dict[str, Any] = {}
     overload: dict[str, Any] | None = None
+    #: The sick nodes that this node knows, by id. They may include the node itself.
+    sick: dict[str, SickReport] = {}
     partition: PartitionReport | None = None
     #: None if the node's release has no partitions.
     partitions_allowed: bool | None = None
@@ -112,6 +125,15 @@ class NodeReport(Struct, frozen=True):
 
     def is_ready(self, group: str) -> bool:
         return group in self.groups and group not in self.not_ready
+
+    @property
+    def is_slowed(self) -> bool:
+        """True if an admin has requested a delay of the node's peer traffic."""
+        return bool(self.partition and self.partition.delay_ms)
+
+    @property
+    def is_disk_full(self) -> bool:
+        return any(why.startswith("the disk is full") for why in self.not_ready.values())
 
     @property
     def manages_backups(self) -> bool:
@@ -176,7 +198,13 @@ def describe_partition(report: NodeReport) -> str:
     left = seconds(report.partition.seconds_left)
     if report.partition.active:
         return f"is partitioned from its peers on request, for another {left}"
+    if report.is_slowed:
+        return f"is slowed by {report.partition.delay_ms} ms on request, for another {left}"
     return f"will be partitioned from its peers on request, if it sends a write within {left}"
+
+
+def heal_advice(report: NodeReport) -> str:
+    return f"`mufakat heal` ends the {'delay' if report.is_slowed else 'partition'}."
 
 
 def status_cells(membership: str, state: GroupReport | None) -> tuple[object, ...]:
@@ -188,7 +216,7 @@ def status_cells(membership: str, state: GroupReport | None) -> tuple[object, ..
 
 def status_of_node(
     node_id: str, report: NodeReport | None, memberships: Mapping[str, str], *, address: str | None, pid: int | None,
-    state: str, reasons: Mapping[str, str], exit: Mapping[str, Any] | None = None,
+    state: str, reasons: Mapping[str, str], sick: SickReport | None, exit: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:  # fmt: skip
     """Returns one item of `nodes` in `mufakat status --json`. `memberships` has a key for each group of the node.
 
@@ -211,7 +239,8 @@ def status_of_node(
         "disk_free_bytes": report.disk.free_bytes if report and report.disk else None,
         "reasons": reasons,
         "exit": exit,
-        "partition": structs.asdict(report.partition) if report and report.partition else None,
+        "partition": to_builtins(report.partition) if report else None,
+        "sick": to_builtins(sick),
         "status": {
             group: {"member": membership or None, **fields(group, "lag", "log_bytes", "version", "known")}
             for group, membership in memberships.items()

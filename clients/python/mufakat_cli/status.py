@@ -15,7 +15,7 @@ from .cluster_view import ClusterView, NodeView, Replica
 from .connection import Cluster, find_of_node, with_cluster_and_json
 from .live import repeat, watch_option
 from .output import print_table, visible
-from .reports import describe_partition, status_cells, status_of_node
+from .reports import describe_partition, heal_advice, status_cells, status_of_node
 from .site import Site
 from .version import differing
 
@@ -48,16 +48,17 @@ async def _fetch_view(cluster: Cluster) -> ClusterView[NodeView]:
 
 def _print(view: ClusterView[NodeView]) -> None:
     members, reports = view.replicas, view.reports
-    states = dict.fromkeys(view.isolated, "partitioned")
-    rows = [
-        (each.node, each.group, states.get(each.node, each.state), *status_cells(each.membership, each.known))
-        for each in members
-    ]
+    rows = []
+    for each in members:
+        state = "partitioned" if each.node in view.isolated else view.shown_state(each.node, each.state)
+        rows.append((each.node, each.group, state, *status_cells(each.membership, each.known)))
     print_table(HEADINGS, rows)
+    for sick in view.describe_sick():
+        click.echo(visible(sick))
     for node, report in reports.items():
         if partition := describe_partition(report):
-            click.echo(visible(advice(f"{node} {partition}. `mufakat heal` ends the partition.")))
-    reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
+            click.echo(visible(advice(f"{node} {partition}. {heal_advice(report)}")))
+    reasons = (f"{_label(it)}: {it.why}" for it in members if it.why and not view.is_own_verdict(it.node, it.why))
     for reason in dict.fromkeys(reasons):
         click.echo(visible(advice(reason)))
     for node, report in reports.items():
@@ -76,19 +77,19 @@ def _label(member: Replica) -> str:
 
 def document(view: ClusterView[NodeView]) -> dict[str, Any]:
     """Returns the JSON document of `mufakat status`. Fields that the API does not report, like `mode`, are null."""
-    members, reports = view.replicas, view.reports
+    reports = view.reports
     return {
         "mode": None,
         "topology": None,
-        "nodes": [_node(node, [each for each in members if each.node == node.id]) for node in view.nodes],
+        "nodes": [_node(view, node) for node in view.nodes],
         "cluster": next((report.cluster for report in reports.values() if report.cluster), None),
         "port_offset": None,
         "authentication": any(report.authentication for report in reports.values()),
     }
 
 
-def _node(node: NodeView, members: list[Replica]) -> dict[str, Any]:
-    report = node.report
+def _node(view: ClusterView[NodeView], node: NodeView) -> dict[str, Any]:
+    report, members = node.report, [each for each in view.replicas if each.node == node.id]
     states = {node.fault} if node.fault else {member.state for member in members}
     return status_of_node(
         node.id,
@@ -98,4 +99,5 @@ def _node(node: NodeView, members: list[Replica]) -> dict[str, Any]:
         pid=report.pid if report else None,
         state="away" if report is None else "unready" if "unready" in states else (states or {"running"}).pop(),
         reasons={member.group: member.why for member in members if member.why},
+        sick=view.sick.get(node.id),
     )

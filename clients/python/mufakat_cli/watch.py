@@ -24,7 +24,7 @@ LISTED_MAX = 8
 OTHER_LINES = 8
 
 #: Colours by role or by state.
-STYLES = {"leader": "bold green", "candidate": "yellow", "unready": "yellow", "away": "red"}
+STYLES = {"leader": "bold green", "candidate": "yellow", "unready": "yellow", "sick": "yellow", "away": "red"}
 
 
 @click.command("watch")
@@ -79,13 +79,16 @@ class WatchView:
 
         view = view_of(sample.status)
         partitions = {node: describe_partition(report) for node, report in view.reports.items()}
+        problems = {node: sick.problem for node, sick in view.sick.items()}
         rows = []
         for member in view.replicas:
             known = member.known
             role = (known.role if known else NONE) if member.state in ("running", "unready") else member.state
-            style = STYLES.get(member.state, STYLES.get(role, ""))
+            style = STYLES.get(view.shown_state(member.node, member.state), STYLES.get(role, ""))
             figures = (known.term, known.applied_index, known.lag, in_bytes(known.log_bytes)) if known else [NONE] * 4
-            why = partitions.get(member.node) or member.why
+            reason = "" if member.node in view.isolated else member.why
+            notes = (problems.get(member.node), partitions.get(member.node), reason)
+            why = "; ".join(dict.fromkeys(filter(None, notes)))
             rows.append((member.group, member.node, Text(role, style), *figures, visible(why)))
         parts: list[RenderableType] = [table(("GROUP", "NODE", "ROLE", "TERM", "APPLIED", "LAG", "LOG", ""), rows)]
         if sample.elections:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from mufakat_server.raft.health.sickness import Cause, Sickness
+
 NODES = ("a", "b", "c")
 LOCAL = ("http://127.0.0.1:8000",)
 Answers = dict[str, dict[str, Any] | str]
@@ -15,6 +17,12 @@ def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: An
     disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}
     fields |= {"id": "a", "authentication": False}
     return {**fields, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
+
+
+def sick(node: str, cause: Cause) -> dict[str, dict[str, str]]:
+    """Returns the field `sick` of a status."""
+    found = Sickness(node, cause, own_ms=900, peers_ms=2)
+    return {node: {name: getattr(found, name) for name in ("cause", "problem", "evidence", "advice")}}
 
 
 def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:

@@ -118,7 +118,8 @@ def _led_groups(member: LocalNode) -> list[str]:
 def _role(member: LocalNode) -> str:
     if member.absence or not member.report:
         return member.absence or "role unknown"
-    return f"leader of {', '.join(led)}" if (led := _led_groups(member)) else "follower"
+    role = f"leader of {', '.join(led)}" if (led := _led_groups(member)) else "follower"
+    return f"{role}; {sick.problem}" if (sick := member.report.sick.get(member.id)) else role
 
 
 def _describe_rest(done: Sequence[Node], left: Sequence[Node]) -> str:

@@ -50,7 +50,7 @@ def status_json(backend: Backend | None, view: LocalView | None) -> str:
     content = {
         "mode": record.mode if record else None,
         "topology": record.topology if record else None,
-        "nodes": [_json_row(backend, member) for member in view.nodes] if backend and view else [],
+        "nodes": [_json_row(backend, view, member) for member in view.nodes] if backend and view else [],
         "cluster": (backend.cluster.id or None) if backend else None,
         "port_offset": record.port_offset if record else None,
         "authentication": _has_authentication(backend) if backend else None,
@@ -58,7 +58,7 @@ def status_json(backend: Backend | None, view: LocalView | None) -> str:
     return json.dumps(content, indent=2)
 
 
-def _json_row(backend: Backend, member: LocalNode) -> dict[str, Any]:
+def _json_row(backend: Backend, view: LocalView, member: LocalNode) -> dict[str, Any]:
     return status_of_node(
         member.id,
         member.report,
@@ -67,6 +67,7 @@ def _json_row(backend: Backend, member: LocalNode) -> dict[str, Any]:
         pid=_pid(member),
         state=state_of(member),
         reasons=member.reasons() if member.process.is_running or member.report else {},
+        sick=view.sick.get(member.id),
         exit=asdict(ended) if (ended := _exit(backend, member)) else None,
     )
 
@@ -77,7 +78,7 @@ def _exit(backend: Backend, member: LocalNode) -> Exit | None:
 
 def status_text(backend: Backend, view: LocalView) -> str:
     """Returns a headline, a table with one row per node and group, and notes."""
-    rows = [_row(backend, member, group) for member in view.nodes for group in member.node.groups]
+    rows = [_row(backend, view, member, group) for member in view.nodes for group in member.node.groups]
     parts = (_headline(backend, view), table(HEADINGS, rows), *_remarks(backend, view))
     return "\n".join(parts)
 
@@ -96,11 +97,12 @@ def _headline(backend: Backend, view: LocalView) -> str:
 
 def _remarks(backend: Backend, view: LocalView) -> list[str]:
     """Returns the notes below the table, such as reasons why nodes are not ready, and the free disk space."""
-    remarks = []
+    remarks = view.describe_sick()
     for member in view.nodes:
         reasons = member.reasons() if member.process.is_running or member.report else {}
         too_new = member.report.needed_releases if member.report else {}
         reasons = {group: why for group, why in reasons.items() if group not in too_new}
+        reasons = {group: why for group, why in reasons.items() if not view.is_own_verdict(member.id, why)}
         remarks += [f"{member.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
         if member.report and member.report.partition and not member.fault:
             remarks.append(f"{member.id}: {member.describe_absence()}")
@@ -186,10 +188,11 @@ def _address(backend: Backend, member: LocalNode) -> str:
     return join_address(*backend.address(member.node)) if member.node.client_port else NONE
 
 
-def _row(backend: Backend, member: LocalNode, group: str) -> tuple[str, ...]:
+def _row(backend: Backend, view: LocalView, member: LocalNode, group: str) -> tuple[str, ...]:
     membership = member.memberships.get(group) or NONE
     cells = status_cells("no" if membership == "none" else membership, member.report_of(group))
-    process = (_address(backend, member), str(_pid(member) or NONE), state_of(member, group))
+    state = view.shown_state(member.id, state_of(member, group))
+    process = (_address(backend, member), str(_pid(member) or NONE), state)
     return member.id, group, *process, *map(str, cells)
 
 
