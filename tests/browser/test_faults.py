@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 #: An unrelated election can make an experiment fail, so it may be repeated for this long.
 EXPERIMENT_SECONDS_MAX = 120
-ADMIN_BUTTONS = ("Isolate", "Transfer leadership", "Isolate the leader during a write", "Heal")
+ADMIN_BUTTONS = ("Isolate", "Slow down", "Transfer leadership", "Isolate the leader during a write", "Heal")
 
 
 @pytest.fixture(autouse=True)
@@ -146,6 +146,33 @@ def test_node_of_an_older_release_cannot_be_isolated(page):
 
     expect(page.get_by_role("list", name="Unavailable buttons")).to_contain_text("needs a newer release.")
     expect(button(page, "Isolate")).to_be_disabled()
+
+
+@pytest.mark.nightly
+def test_node_without_the_health_model_can_be_isolated_but_not_slowed(page):
+    edit_bodies(page, lambda body: body.pop("sick", None))
+    page.goto("/#/log")
+
+    expect(button(page, "Isolate")).to_be_enabled()
+    expect(button(page, "Slow down")).to_be_disabled()
+
+
+@pytest.mark.nightly
+def test_slowed_node_becomes_sick_until_it_is_healed(page, site):
+    page.goto("/#/log?group=cache")
+    page.get_by_role("combobox", name="Node").select_option("cache3")
+    click_until(page, "Slow down", site.port("cache3"), is_partitioned=True)
+
+    problem, patience_ms = "cache3 is sick: slow network.", 1000 * EXPERIMENT_SECONDS_MAX
+    expect(page.locator(".explanation")).to_contain_text(problem, timeout=patience_ms)
+    page.get_by_role("link", name="Cluster").click()
+    summary = page.locator(".summary").first
+    expect(summary).to_contain_text(f"{problem} cache3 is slowed by 150 ms on request")
+    expect(summary).to_contain_text("mufakat heal ends the delay.")
+
+    button(page, "Heal").click()
+
+    expect(summary).to_contain_text("All 9 nodes answer", timeout=patience_ms)
 
 
 @pytest.mark.nightly

@@ -10,6 +10,7 @@ from mufakat_server.services.tools.launcher.commands.members import scale
 from mufakat_server.services.tools.launcher.commands.nodes import kill_nodes
 from tests.browser.tools import check_on_all_screens, edit_bodies, edit_greetings
 from tests.cluster.tools import ask
+from tests.library.cli.node_answers import sick
 from tests.services.operations.overload_reports import overloaded
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -58,6 +59,28 @@ def test_overload_is_shown_once_per_cause_until_the_host_recovers(page):
     check_on_all_screens(page)
     slow.clear()
     expect(warning).to_have_count(0)
+
+
+@pytest.mark.parametrize(
+    ("cause", "own", "advice"),
+    [
+        ("stuck_disk", {"not_ready": {"queue": "queue2 is sick: stuck disk"}}, "whether its disk is full or hangs"),
+        ("slow_processor", overloaded(9000), "Requests wait during each pause."),
+    ],
+)
+def test_sick_node_is_named_once_until_it_recovers(page, cause, own, advice):
+    changes = {"queue1": {"sick": sick("queue2", cause)}, "queue2": own}
+    edit_bodies(page, lambda body: body.update(changes.get(body["id"], {})) if is_status(body, "") else None)
+    page.goto("/")
+
+    words = cause.replace("_", " ")
+    expect(page.get_by_role("status").first).to_have_text(f"queue2 is sick: {words}.")
+    expect(page.locator(".summary.warned")).to_contain_text(advice)
+    expect(page.get_by_role("row", name=re.compile("^queue2"))).to_contain_text(words)
+    expect(page.locator(".reason")).to_have_count(0)
+    check_on_all_screens(page)
+    changes.clear()
+    expect(page.get_by_role("status").first).to_have_text(ALL_WELL)
 
 
 def test_members_do_not_blame_single_voters_during_an_election(page):

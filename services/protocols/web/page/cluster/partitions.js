@@ -10,14 +10,16 @@ const COUNTED_SECONDS_MAX = 600;
 
 export function Partitioned({ node: { partition } }) {
   if (!partition) return null;
+  const state = partition.active ? "partitioned" : partition.delay_ms ? "slowed" : "partition at next write";
   return html`<span class="partition">
-    <${Tag} kind="waiting">${partition.active ? "partitioned" : "partition at next write"}<//>${
+    <${Tag} kind="waiting">${state}<//>${
     " "}<span class="unbroken">${timeLeft(partition)} left</span></span>`;
 }
 
 /** Returns a sentence about the partition of a node. */
 export function describePartition({ id, partition }) {
   return partition.active ? `${id} is partitioned on request for another ${timeLeft(partition)}.`
+    : partition.delay_ms ? `${id} is slowed by ${partition.delay_ms} ms on request for another ${timeLeft(partition)}.`
     : `${id} will be partitioned if it sends a write within ${timeLeft(partition)}.`;
 }
 
@@ -27,11 +29,12 @@ function timeLeft({ seconds_left: seconds }) {
 
 /** Ends the partitions of `nodes`, and returns a message. A node that fails does not stop the others. */
 export async function heal(site, nodes) {
+  const fault = nodes.every(({ partition }) => partition?.delay_ms) ? "delay" : "partition";
   const results = await Promise.allSettled(nodes.map(({ id }) => site.ask("admin.heal", {}, { node: id })));
   const failures = results.flatMap(
     ({ reason }, index) => (reason ? [`Healing ${nodes[index].id} failed. ${explain(reason)}`] : []));
   if (failures.length) throw new Error(failures.join(" "));
-  return `The partition of ${nodes.map(({ id }) => id).join(", ")} has ended.`;
+  return `The ${fault} of ${nodes.map(({ id }) => id).join(", ")} has ended.`;
 }
 
 export function HealButton({ site, nodes }) {

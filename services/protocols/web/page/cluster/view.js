@@ -11,6 +11,7 @@ import { LimitWarnings } from "./limit_usage.js";
 import { Overloads } from "./overload.js";
 import { HealButton, Partitioned, describePartition } from "./partitions.js";
 import { notReady } from "./quorum.js";
+import { SickEvidence, SickTag, sicknessOf } from "./sickness.js";
 
 export function Cluster({ site, asked }) {
   const { groups } = site;
@@ -63,17 +64,20 @@ function Summary({ site, groups }) {
   const leaderless = groups.filter((group) => !leaderOf(site, group));
   const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
   const partitioned = nodes.filter(({ partition }) => partition);
+  const sickNodes = nodes.map((node) => ({ node, sick: sicknessOf(site, node) })).filter(({ sick }) => sick);
+  const isStuck = (id) => sicknessOf(site, site.nodes.get(id))?.cause === "stuck_disk";
   const isCutOff = (id) => site.nodes.get(id).partition?.active;
   // Without a leader, no node is ready.
   const unready = [...new Set(groups.flatMap((group) => (leaderless.includes(group) ? [] : unreadyOf(site, group))))]
-    .filter((id) => !isCutOff(id));
+    .filter((id) => !isCutOff(id) && !isStuck(id));
   const isBad = leaderless.length || site.unreached.length;
-  const isWell = !isBad && !gone.length && !absent.length && !unready.length && !partitioned.length;
+  const isWell = !isBad && [gone, absent, unready, partitioned, sickNodes].every(({ length }) => !length);
   const said = [
     ...leaderless.map((group) => `${TITLES[group]}: no leader.`),
     ...site.unreached.filter((group) => !groups.includes(group)).map((group) => `${TITLES[group]}: no node responds.`),
     gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
     absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
+    ...sickNodes.map(({ sick }) => `${sick.problem}.`),
     ...partitioned.map(describePartition),
     notReady(unready),
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
@@ -82,6 +86,7 @@ function Summary({ site, groups }) {
   const isExplained = leaderless.every((group) => site.of(group).some(({ id }) => isCutOff(id)));
   return html`<${Banner} kind=${isWell ? "well" : isBad ? "bad" : "warned"} text=${said.filter(Boolean).join(" ")}
     remedy=${remedyOf(urgent?.id, leaderless.length > 0, isExplained)}>
+    ${sickNodes.map(({ node, sick }) => html`<${SickEvidence} key=${node.id} node=${node} sick=${sick} />`)}
     <${HealButton} site=${site} nodes=${partitioned} /><//>`;
 }
 
@@ -137,7 +142,8 @@ function Group({ site, group, histories }) {
           <th scope="col">Node</th><th scope="col">Role</th><th scope="col" class="strip">Last two minutes</th>
           ${Object.keys(FACTS).map((name) => html`<th scope="col" class="number">${name}</th>`)}
         </tr></thead>
-        <tbody>${nodes.map((node) => html`<${Row} key=${node.id} node=${node} group=${group} lacks=${lags?.[node.id]} />`)}</tbody>
+        <tbody>${nodes.map((node) => html`<${Row} key=${node.id} node=${node} group=${group} lacks=${lags?.[node.id]}
+          sick=${sicknessOf(site, node)} />`)}</tbody>
       </table>
     </div>
   </section>`;
@@ -173,14 +179,16 @@ const FACTS = {
   Up: (node, is) => (node.stream ? duration(is?.uptime_s) : "–"),
 };
 
-function Row({ node, group, lacks }) {
+function Row({ node, group, lacks, sick }) {
   const is = node.status?.groups[group];
   const role = node.isGone ? "gone" : node.status ? (is?.role_name ?? "absent") : "asked";
   // A partitioned node is not ready either, but its reason would advise the user to check the network.
-  const reason = node.stream && !(is && node.partition?.active) ? node.status?.not_ready[group] : null;
+  const reported = node.stream && !(is && node.partition?.active) ? node.status?.not_ready[group] : null;
+  const reason = reported === sick?.problem ? null : reported;
   return html`<tr class="${role} ${reason ? "explained" : ""}">
     <th scope="row">${node.id}</th>
-    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} /><${Partitioned} node=${node} /></td>
+    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} />
+      <${SickTag} sick=${sick} /><${Partitioned} node=${node} /></td>
     <td class="strip"><${Strip} spans=${node.roles[group] ?? []} id=${node.id} /></td>
     ${Object.entries(FACTS).map(([name, tell]) => html`
       <td class="number ${node.isGone && tell !== behind ? "old" : ""}" data-name=${name}>${tell(node, is, lacks)}</td>`)}

@@ -53,7 +53,7 @@ class Node {
     return !this.isGone && !(this.stream && this.status);
   }
 
-  /** The requested partition as `{active, seconds_left}`. Null if there is none, or if the node is unreachable. */
+  /** The requested partition as `{active, seconds_left, delay_ms}`. Null if there is none, or the node is unreachable. */
   get partition() {
     return (this.stream && this.status?.partition) ?? null;
   }

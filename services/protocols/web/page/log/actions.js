@@ -5,6 +5,8 @@ import { visible } from "../shared/names.js";
 
 /** Long enough to read the view at leisure. */
 const PARTITION_SECONDS = 120;
+/** Far above the delay that makes a node sick, and below the election timeout. */
+const DELAY_MS = 150;
 /** A transfer can need several election timeouts. This time is added to the usual timeout of a request. */
 const TRANSFER_WAIT_SECONDS = 5;
 
@@ -45,6 +47,11 @@ export async function sendWrite(site, group, node) {
 export async function isolate(site, node) {
   await site.ask("admin.partition", { seconds: PARTITION_SECONDS }, { node: node.id });
   return { text: `${node.id} was cut off from its peers for ${PARTITION_SECONDS} s.` };
+}
+
+export async function slowDown(site, node) {
+  await site.ask("admin.partition", { seconds: PARTITION_SECONDS, delay_ms: DELAY_MS }, { node: node.id });
+  return { text: `${node.id} was slowed by ${DELAY_MS} ms for ${PARTITION_SECONDS} s.` };
 }
 
 /** An isolated leader steps down within a second. So the partition begins only when the leader sends the entry. */

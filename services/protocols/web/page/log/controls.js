@@ -4,7 +4,7 @@ import { html, useRef, useState } from "../../vendor/htm-preact/standalone.modul
 import { heal } from "../cluster/partitions.js";
 import { takesNoPart } from "../cluster/view.js";
 import { Done, Problem, Said } from "../shared/components.js";
-import { isolate, isolateDuringWrite, sendWrite, transferLeadership } from "./actions.js";
+import { isolate, isolateDuringWrite, sendWrite, slowDown, transferLeadership } from "./actions.js";
 
 const LOSE_A_WRITE = "Isolate the leader during a write";
 
@@ -35,7 +35,7 @@ export function Controls({ site, group, leader }) {
         <option value="">the leader${leader ? ` (${leader})` : ""}</option>
         ${nodes.map(({ id }) => html`<option key=${id} value=${id}>${id}</option>`)}
       </select></label>
-    <div class="actions">${[actions.write, actions.isolate, actions.transfer].map(button)}</div>
+    <div class="actions">${[actions.write, actions.isolate, actions.slow, actions.transfer].map(button)}</div>
     <p class="note">See an entry overwritten, in two steps:</p>
     <div class="actions">${[actions.lose, actions.heal].map(button)}</div>
     <ul class="obstacles" aria-label="Unavailable buttons">
@@ -62,6 +62,10 @@ function actionsOf(site, group, node, leader, running) {
       !site.may("client") && "Your token needs the role client.", whyUnusable(node, group)),
     isolate: action("Isolate", () => isolate(site, node),
       noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node)),
+    slow: action("Slow down", () => slowDown(site, node),
+      noAdmin, noPeer, whyUnusable(node, group) ?? whyNoPartition(node),
+      // Delays came in the same release as the field `sick`.
+      node?.status && !node.status.sick && `${node.id} needs a newer release.`),
     transfer: action(node === leader ? "Transfer leadership" : "Make it the leader",
       () => transferLeadership(site, group, leader, node),
       noAdmin, noPeer, whyUnusable(leader, group), whyUnusable(node, group),

@@ -2,6 +2,7 @@
 
 import { html } from "../../vendor/htm-preact/standalone.module.js";
 import { describePartition } from "../cluster/partitions.js";
+import { sicknessOf } from "../cluster/sickness.js";
 import { count } from "../shared/format.js";
 import { entryAt } from "./rows.js";
 
@@ -9,11 +10,12 @@ const REPLICATION =
   "It appends each write to its log. The entry is committed when a majority of the voters has stored it.";
 
 /** `columns` are as for `LogTable`. Old logs are ignored, because they say nothing about the present. */
-export function Explanation({ columns, leader }) {
+export function Explanation({ site, columns, leader }) {
   const fresh = columns.filter(({ log, isOld }) => log && !isOld);
   if (!fresh.length) return null;
   const sentences = [
     leader ? "" : "The group has no leader, so it commits nothing. An election needs a majority of the voters.",
+    ...columns.map(({ node }) => sicknessOf(site, node)).map((sick) => sick && `${sick.problem}.`),
     ...fresh.map((column) => partitionOf(column, fresh)),
   ].filter(Boolean);
   const shown = sentences.length ? sentences : [lastOverwriteOf(fresh) ?? `${leader} is the leader. ${REPLICATION}`];

@@ -38,7 +38,7 @@ function GroupLog({ site, group }) {
     <div class="beside">
       <${Controls} site=${site} group=${group} leader=${leader} />
       <${Missing} what="current entries" nodes=${nodes} problems=${problems} />
-      <${Explanation} columns=${columns} leader=${leader} />
+      <${Explanation} site=${site} columns=${columns} leader=${leader} />
     </div>
     <section class="card" aria-label="Log of ${TITLES[group]}">
       <${LogTable} group=${group} columns=${columns} isFull=${isFull} />
