@@ -275,6 +275,9 @@ def test_backup_is_overdue_until_one_node_knows_of_a_new_one():
         # The clock of `promtool` starts in 1970.
         for node in world.nodes.values():
             node.wall_beginning_us = 60_000_000 - node.clock.boottime_us(world.loop.now_us)
+        clocks = [node.context.wall_clock for node in world.nodes.values()]
+        world.until(lambda: all(each.now_ms() < 120_000 for each in clocks), 10, "the nodes agree on the new date")
+        for node in world.nodes.values():
             world.run(post(world, node.name, "/admin/record_backup", group="lock"))
         alerts.after(64)
         alerts.after(3, alert("BackupTooOld", group="lock"))
