@@ -1,11 +1,9 @@
 """Tests the `not_before` field in requests."""
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from mufakat_server.services.base.node.environment import SYSTEM
 from tests.services.queue.server import Queues
 from tests.tiers import STREAM_AT_NIGHT
 
@@ -23,7 +21,7 @@ def served(not_upgraded):
 
 def pass_to(served: Queues, after_s: float) -> None:
     """Sets the node's wall clock to `after_s` seconds after `NOW_S`."""
-    served.host.environment = replace(SYSTEM, wall_us=lambda: round((NOW_S + after_s) * 1_000_000))
+    served.host.wall_clock.own_us = lambda: round((NOW_S + after_s) * 1_000_000)
 
 
 @pytest.mark.parametrize(

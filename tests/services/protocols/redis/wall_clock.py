@@ -1,6 +1,5 @@
 """A wall clock that tests set."""
 
-from dataclasses import replace
 
 from tests.helpers import eventually
 
@@ -13,7 +12,7 @@ class Clock:
     def __init__(self, *hosts):
         self.now_ms = NOW_MS
         for host in hosts:
-            host.environment = replace(host.environment, wall_us=lambda: 1000 * self.now_ms)
+            host.wall_clock.own_us = lambda: 1000 * self.now_ms
 
 
 async def sweep(redis):
