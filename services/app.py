@@ -230,10 +230,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     if CACHE in nodes:
         tasks.start("measure outages", context.parts[Outages].run())
     if nodes:
-        Monitor(
-            peers, context.verdict, context.wall_clock, margin_ms=settings.sick_delay_ms,
-            transfers=settings.sick_leader_transfer, cpu_s=context.environment.cpu_s,
-        )  # fmt: skip
+        _monitor_health(context, peers)
     peers.start()
     admission_client = JoinClient(peers.identity, peers.tls, peers.partition)
     for group, node in nodes.items():
@@ -340,6 +337,20 @@ def _peers(context: NodeContext, nodes: Mapping[str, Node], on_fatal: OnFatal) -
     context.metrics.mufakat_partitioned.watch(lambda: [((), peers.partition.is_active)])
     context.partition = peers.partition
     return peers
+
+
+def _monitor_health(context: NodeContext, peers: Peers) -> None:
+    """The links and the replicas keep the monitor alive, and it ends with them."""
+    settings, environment = context.settings, context.environment
+    Monitor(
+        peers,
+        context.verdict,
+        context.wall_clock,
+        margin_ms=settings.sick_delay_ms,
+        transfers=settings.sick_leader_transfer,
+        cpu_s=environment.cpu_s,
+        cpu_limit_ms=environment.cpu_limit_ms,
+    )
 
 
 def _admission(context: NodeContext, node: Node, client: JoinClient, peers: Peers) -> Joining:

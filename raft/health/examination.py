@@ -1,12 +1,12 @@
 """Collects one node's samples during an *examination*, a period of close measurement. This module does no I/O."""
 
 from collections import defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from ..alarm import LATE_MS
 from ..core.types import NodeId
-from .figures import Level, Series
+from .figures import Figures, Level, Series
 
 #: The interval of the timer whose lateness shows the pauses. A CPU limit stops a process for less than 100 ms.
 TICK_MS = 20
@@ -21,19 +21,17 @@ ROUND_TRIP_QUANTILE = 0.85
 class Examination:
     """A delay counts as explained if it is less than `margin_ms` above what busy event loops can cause."""
 
-    def __init__(self, margin_ms: int, now_ms: int, cpu_ms: int) -> None:
-        self._margin_ms = margin_ms
+    def __init__(self, margin_ms: int, now_ms: int, cpu_ms: int, cpu_limit_ms: Callable[[], int | None]) -> None:
+        self._margin_ms, self._cpu_limit_ms = margin_ms, cpu_limit_ms
         self._ticked_ms = self._second_ms = now_ms
-        self._cpu_ms = cpu_ms
+        self._cpu_ms = self._second_cpu_ms = cpu_ms
         self._paused_ms = 0
         self._lates_ms = deque([0], maxlen=LATE_TICKS)
-        self._disk, self._pauses, self._backlog = Series(0.49), Series(0), Series(ROUND_TRIP_QUANTILE)
+        self._pauses, self._usage = Series(), Series()
+        self._disk, self._backlog = Series(), Series(ROUND_TRIP_QUANTILE)
         self._round_trips: dict[NodeId, Series] = defaultdict(partial(Series, ROUND_TRIP_QUANTILE))
-        #: The results up to the last complete second, as in `Figures`.
-        self.disk: Level | None = None
-        self.pauses: Level | None = None
-        self.round_trips: dict[NodeId, Level] = {}
-        self.is_saturated = False
+        #: The results up to the last complete second.
+        self.figures = Figures()
 
     def late_ms(self, now_ms: int) -> int:
         """Returns the longest recent delay of the event loop, including one that no tick has seen yet."""
@@ -58,14 +56,21 @@ class Examination:
 
     def usual_delay_ms(self) -> int:
         """Returns the longest usual delay of the disk and the links."""
-        return max(each.usual for each in (self.disk or Level(), *self.round_trips.values()))
+        return max(each.usual for each in (self.figures.disk or Level(), *self.figures.round_trips.values()))
 
     def _add(self, series: Series, delay_ms: int, late_ms: int) -> None:
         series.add(delay_ms, is_explained=delay_ms < self._margin_ms + ITERATIONS * late_ms)
 
     def _end_second(self, now_ms: int) -> None:
-        self._pauses.add(1000 * self._paused_ms // (now_ms - self._second_ms))
-        self._second_ms, self._paused_ms = now_ms, 0
-        self.disk, self.pauses = self._disk.end_second(), self._pauses.end_second()
-        self.round_trips = {peer: series.end_second() for peer, series in self._round_trips.items()}
-        self.is_saturated = self._backlog.end_second().worst > 0
+        elapsed_ms = now_ms - self._second_ms
+        self._pauses.add(1000 * self._paused_ms // elapsed_ms)
+        self._usage.add(1000 * (self._cpu_ms - self._second_cpu_ms) // elapsed_ms)
+        self._second_ms, self._second_cpu_ms, self._paused_ms = now_ms, self._cpu_ms, 0
+        self.figures = Figures(
+            disk=self._disk.end_second(),
+            pauses=self._pauses.end_second(),
+            cpu_ms=self._usage.end_second().usual,
+            cpu_limit_ms=self._cpu_limit_ms(),
+            round_trips={peer: series.end_second() for peer, series in self._round_trips.items()},
+            is_saturated=self._backlog.end_second().worst > 0,
+        )

@@ -8,6 +8,8 @@ from ..core.types import NodeId
 
 #: A level describes this many seconds. A value is *usual* if `RECURRING_SECONDS` of them have reached it.
 WINDOW_SECONDS, RECURRING_SECONDS = 6, 3
+#: The quantile that selects the lower one of two middle samples.
+LOW_MEDIAN = 0.499
 
 
 class Level(Struct, frozen=True, array_like=True):
@@ -29,6 +31,9 @@ class Figures(Struct, frozen=True, array_like=True):
     disk: Level | None = None
     #: The part of each second in which the process wanted to run and could not.
     pauses: Level | None = None
+    #: The processor time per second that the process usually gets, and its limit.
+    cpu_ms: int = 0
+    cpu_limit_ms: int | None = None
     round_trips: dict[NodeId, Level] = {}
     #: True if the node sends more than its links carry. Its round trips then show its load.
     is_saturated: bool = False
@@ -56,7 +61,7 @@ class Report(Struct, frozen=True, array_like=True):
 class Series:
     """Turns samples into a `Level`. Each second is represented by the given quantile of its samples."""
 
-    def __init__(self, quantile: float) -> None:
+    def __init__(self, quantile: float = LOW_MEDIAN) -> None:
         self._quantile = quantile
         self._samples: list[tuple[int, int]] = []
         self._seconds: deque[tuple[int, int]] = deque(maxlen=WINDOW_SECONDS)

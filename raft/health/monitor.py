@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from msgspec.structs import replace
+
 from mufakat_server.common.telemetry.logs import get_logger
 from mufakat_server.common.wire import WireError, pack_known, unpacker
 
@@ -60,15 +62,16 @@ class Monitor:
     Args:
         margin_ms: a disk or a link is never slow because of a shorter delay.
         transfers: False if a sick leader keeps its role.
-        cpu_s: returns the processor time of this process.
+        cpu_s, cpu_limit_ms: return the processor time of this process, and its limit per second.
     """
 
     def __init__(
         self, links: Peers, verdict: Verdict, clock: WallClock, *, margin_ms: int, transfers: bool,
-        cpu_s: Callable[[], float],
+        cpu_s: Callable[[], float], cpu_limit_ms: Callable[[], int | None],
     ) -> None:  # fmt: skip
         self._links, self._verdict, self._clock = links, verdict, clock
-        self._margin_ms, self._transfers, self._cpu_s = margin_ms, transfers, cpu_s
+        self._margin_ms, self._transfers = margin_ms, transfers
+        self._cpu_s, self._cpu_limit_ms = cpu_s, cpu_limit_ms
         self._id = links.identity.node
         self._replicas = tuple(links.nodes.values())
         # Unlike `RaftNode.now_ms`, this clock includes the time that a simulation skips.
@@ -142,7 +145,8 @@ class Monitor:
     def _examine(self, until_ms: int, now_ms: int) -> None:
         self._examined_until_ms = max(self._examined_until_ms, until_ms)
         if self._examination is None and self._links.links:
-            self._examination = Examination(self._margin_ms, self._replicas[0].now_ms(), round(1000 * self._cpu_s()))
+            began_ms, cpu_ms = self._replicas[0].now_ms(), round(1000 * self._cpu_s())
+            self._examination = Examination(self._margin_ms, began_ms, cpu_ms, self._cpu_limit_ms)
             self._report_due_ms = now_ms
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._on_tick, self._examination)
 
@@ -180,9 +184,7 @@ class Monitor:
             return Figures(is_serving)
         unsteady = tuple([name for name, peer in self._peers.items() if peer.losses_ms and peer.is_unsteady(now_ms)])
         write_age_ms = max(map(_write_age_ms, self._replicas))
-        return Figures(
-            is_serving, write_age_ms, found.disk, found.pauses, found.round_trips, found.is_saturated, unsteady
-        )
+        return replace(found.figures, is_serving=is_serving, write_age_ms=write_age_ms, unsteady=unsteady)
 
     def _report(self, _: object = None) -> None:
         now_ms, examination = self._now_ms(), self._examination

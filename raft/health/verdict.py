@@ -5,6 +5,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from math import inf
 from operator import attrgetter
 
 from ..core.quorum import quorum_size
@@ -16,6 +17,8 @@ from .sickness import CAUSES, Cause, Sickness
 RATIO = 3
 #: The margin for pauses, in milliseconds per second. Rarer pauses leave most requests as fast as before.
 PAUSES_MARGIN_MS = 400
+#: A peer would be throttled too if its CPU limit is below this multiple of what the paused node gets.
+HEADROOM = 1.5
 #: A disk is stuck if a write has waited for this long.
 STUCK_MS = 3_000
 #: A verdict outlasts its symptom by this time. A stuck node rejects its clients, so that verdict ends sooner.
@@ -62,7 +65,9 @@ def _delays(
 ) -> Iterator[tuple[Cause, int, int]]:
     """Yields each known delay of `node`, and the same delay of the best majority without it."""
     quorum = quorum_size(len(group.voters))
-    if own.pauses and (known := sorted(each.pauses.worst for each in peers.values() if each.pauses)):
+    roomy = {name: each for name, each in peers.items() if (each.cpu_limit_ms or inf) >= HEADROOM * own.cpu_ms}
+    known = sorted(each.pauses.worst for each in roomy.values() if each.pauses)
+    if own.pauses and known and group.is_majority(roomy):
         yield "slow_processor", own.pauses.usual, known[:quorum][-1]
     if own.disk and (known := sorted(each.disk.worst for each in peers.values() if each.disk)):
         yield "slow_disk", own.disk.usual, known[:quorum][-1]

@@ -125,6 +125,7 @@ class Node:
             # `float()` returns 0.0, so every measured duration is 0. Computation takes no simulated time.
             stopwatch_s=float,
             cpu_s=float,
+            cpu_limit_ms=lambda: None,
             scheduler_counts=SchedulerCounts,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
             random=Random(f"{self._seed} {self.name} {self.start_count}"),

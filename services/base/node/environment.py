@@ -15,7 +15,7 @@ from mufakat_server.common import clock
 from mufakat_server.common.net.json_bodies import is_hung_up
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.common.system import descriptors, disk_space
-from mufakat_server.common.system.cpu_pressure import SchedulerCounts, scheduler_counts
+from mufakat_server.common.system.cpu_pressure import SchedulerCounts, cpu_limit_ms, scheduler_counts
 from mufakat_server.common.system.disk_space import DiskSpace
 from mufakat_server.common.threads import SYSTEM_THREADS, Threads
 from mufakat_server.raft.storage.files import Files, RealFiles
@@ -33,8 +33,9 @@ class Environment:
     wall_us: Callable[[], int] = clock.wall_us
     #: Measures durations in seconds. Used for metrics and logging, and to time short Lua scripts.
     stopwatch_s: Callable[[], float] = perf_counter
-    #: The processor time of all threads, and the counters of the system's scheduler. Both only explain pauses.
+    #: The processor time of all threads, its limit, and the counters of the scheduler. They only explain pauses.
     cpu_s: Callable[[], float] = process_time
+    cpu_limit_ms: Callable[[], int | None] = cpu_limit_ms
     scheduler_counts: Callable[[], SchedulerCounts] = scheduler_counts
     #: The node's only random number generator. Threads use it too.
     random: Random = SYSTEM_RANDOM

@@ -40,6 +40,8 @@ CASES = {
     "slow while loading": ({"b": {**SLOW_DISK, "is_serving": False}}, []),
     "needed while another loads": ({"b": SLOW_DISK, "c": {"is_serving": False}}, []),
     "throttled": ({"a": PAUSED}, ["a slow_processor"]),
+    "equal limits": ({"a": {**PAUSED, "cpu_ms": 200}, "b": {"cpu_limit_ms": 200}}, []),
+    "higher limits": ({"a": {**PAUSED, "cpu_ms": 200}, "b": {"cpu_limit_ms": 500}}, ["a slow_processor"]),
     "all throttled": (dict.fromkeys("abc", PAUSED), []),
     "300 ms every 2 s": ({"a": {"pauses": steady(300)}}, []),
     "stuck": ({"b": STUCK}, ["b stuck_disk"]),
@@ -123,10 +125,11 @@ def test_a_delay_is_usual_while_three_of_six_seconds_have_it():
 
 @pytest.mark.parametrize(("cpu_ms", "paused_ms"), [(100, 0), (0, 1000 - 10 * TICK_MS)])
 def test_a_late_event_loop_blames_neither_the_disk_nor_the_network_and_own_work_is_no_pause(cpu_ms, paused_ms):
-    examination = Examination(MARGIN_MS, 0, 0)
+    examination = Examination(MARGIN_MS, 0, 0, lambda: None)
     for tick in range(1, 60):
         examination.on_round_trip("b", 120, 0, 100 * tick)
         examination.on_tick(100 * tick, cpu_ms * tick, [120], 0)
 
-    assert examination.pauses.usual == paused_ms
-    assert examination.disk == examination.round_trips["b"] == Level(0, 120)
+    figures = examination.figures
+    assert (figures.pauses.usual, figures.cpu_ms) == (paused_ms, 10 * cpu_ms)
+    assert figures.disk == figures.round_trips["b"] == Level(0, 120)

@@ -3,7 +3,7 @@
 
 import pytest
 
-from mufakat_server.common.system.cpu_pressure import scheduler_counts
+from mufakat_server.common.system.cpu_pressure import cpu_limit_ms, scheduler_counts
 from mufakat_server.services.operations.overload import overload_of
 from tests.services.operations.overload_reports import minute_with
 
@@ -46,3 +46,21 @@ def test_scheduler_counters_are_read_for_both_versions_of_control_groups(tmp_pat
         (tmp_path / name).write_text(text)
 
     assert scheduler_counts(tmp_path) == (7, 12)
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"node/cpu.max": "20000 100000"}, 200),
+        ({"cpu.max": "max 100000"}, None),
+        ({"cpu/cpu.cfs_quota_us": "75000", "cpu/cpu.cfs_period_us": "50000"}, 1_500),
+        ({"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, None),
+    ],
+)
+def test_the_cpu_limit_is_read_from_both_versions_of_control_groups(tmp_path, files, expected):
+    texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in {**texts, "proc/self/cgroup": "1:cpu:/node\n0::/node"}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+
+    assert cpu_limit_ms(tmp_path) == expected
