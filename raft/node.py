@@ -204,7 +204,9 @@ class RaftNode(Driver[StateMachineT]):
         return self.closed or (self._disk_error() if self.is_disk_full or self.stuck_reason else None)
 
     def _disk_error(self) -> StorageFailed:
-        return StorageFailed(_DISK_FULL) if self.is_disk_full else DiskStuck(f"{self.stuck_reason}; use another node")
+        if self.is_disk_full:
+            return StorageFailed(_DISK_FULL)
+        return DiskStuck(f"node {self.stuck_reason}; use another node")
 
     def request_snapshot(self) -> None:
         self.snapshotter.is_requested = True

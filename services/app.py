@@ -35,6 +35,7 @@ from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.health.monitor import Monitor
+from mufakat_server.raft.health.verdict import STUCK_MS
 from mufakat_server.raft.hooks import Timing
 from mufakat_server.raft.joining import Joining, is_empty
 from mufakat_server.raft.leadership import watch_availability
@@ -460,6 +461,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             short_lease_ms=settings.cache_short_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
             lease_margin_ms_min=max(unnoticed_jump_ms(settings.heartbeat_ms), long_margin_ms),
+            # They must last until the follower knows that its disk is stuck, and rejects its clients.
+            inflight_awaited_max=3 * STUCK_MS // settings.heartbeat_ms,
             # The node raises this limit when the interval between snapshots grows (`raft.snapshots.interval`).
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),

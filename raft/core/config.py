@@ -50,6 +50,9 @@ class CoreConfig:
     #: Maximum number and total bytes of unacknowledged, non-empty AppendEntries pipelined to one follower.
     inflight_messages_max: int = 64
     inflight_bytes_max: int = 8 << 20
+    #: Further messages, one per heartbeat, with entries for which the follower's clients wait. A follower with a hung
+    #: disk can still apply them. Otherwise it would take messages and list elements that it never delivers.
+    inflight_awaited_max: int = 0
     #: Maximum bytes of uncommitted entries on a leader. The first proposal is accepted even if it is larger.
     uncommitted_bytes_max: int = 32 << 20
     #: Maximum log memory that a leader retains for a follower that is catching up. The leader throttles proposals

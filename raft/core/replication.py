@@ -70,11 +70,11 @@ def _commit_notice_is_due(raft: Server, progress: Progress) -> bool:
     return raft.now_ms >= progress.commit_notice_due_ms
 
 
-def maybe_send_entries(raft: Server, peer: NodeId, progress: Progress) -> bool:
+def maybe_send_entries(raft: Server, peer: NodeId, progress: Progress, extra_messages: int = 0) -> bool:
     """Sends the next batch of entries, or a snapshot if they are compacted. Returns True if entries were sent."""
     config, log = raft.config, raft.log
     if not progress.may_send_entries(
-        messages_max=config.inflight_messages_max, bytes_max=config.inflight_bytes_max
+        messages_max=config.inflight_messages_max + extra_messages, bytes_max=config.inflight_bytes_max
     ):
         return False
     previous = progress.next_index - 1
@@ -340,6 +340,10 @@ def on_heartbeat_due(raft: Server) -> None:
         leases.choose_duration(raft)
     reconfiguration.maybe_propose_lease_duration(raft)
     broadcast_heartbeat(raft)
+    for peer, progress in raft.progress.items():
+        is_awaited = progress.next_index <= progress.commit_wanted <= raft.log.last_index
+        if is_awaited and progress.inflight_messages >= raft.config.inflight_messages_max:
+            maybe_send_entries(raft, peer, progress, raft.config.inflight_awaited_max)
 
 
 def next_deadline_ms(raft: Server) -> int:

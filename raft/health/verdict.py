@@ -23,9 +23,11 @@ HEADROOM = 1.5
 STUCK_MS = 3_000
 #: A verdict outlasts its symptom by this time. A stuck node rejects its clients, so that verdict ends sooner.
 HOLD_MS, STUCK_HOLD_MS = 10_000, 1_000
-#: `HOLD_MS` doubles with each relapse within `RELAPSE_MS`, up to this factor.
-HOLD_FACTOR_MAX = 32
+#: Both times double with each relapse within `RELAPSE_MS`, up to these bounds.
+HOLD_FACTOR_MAX, STUCK_HOLD_MS_MAX = 32, 8_000
 RELAPSE_MS = 600_000
+#: A node with one of these causes is fast while it runs. So the majority uses it rather than a slow node.
+_HARMLESS_NOW: tuple[Cause, ...] = ("unstable_connection", "wrong_clock")
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,14 +125,19 @@ class Verdict:
         for key, episode in tuple(self._episodes.items()):
             if episode.sickness.node not in members or now_ms >= episode.until_ms + RELAPSE_MS:
                 del self._episodes[key]
-        avoided = set(self.avoided)
+        slow = {node for node, each in self.sick.items() if each.cause not in _HARMLESS_NOW}
         for sickness in found:
-            if sickness.cause != "wrong_clock":
-                if sickness.cause != "stuck_disk" and not _is_spare(sickness.node, avoided, groups):
+            if sickness.cause not in _HARMLESS_NOW:
+                if sickness.cause != "stuck_disk" and not _is_spare(sickness.node, slow, groups):
                     continue
-                avoided.add(sickness.node)
+                slow.add(sickness.node)
             self._extend(sickness, now_ms)
-        current = [each.sickness for each in self._episodes.values() if now_ms < each.until_ms]
+        current = []
+        for (node, cause), episode in self._episodes.items():
+            if now_ms < episode.until_ms and (cause != "unstable_connection" or _is_spare(node, slow, groups)):
+                current.append(episode.sickness)
+                if cause == "unstable_connection":
+                    slow.add(node)
         current.sort(key=lambda each: (each.node, -[*CAUSES].index(each.cause)))
         before, self.sick = self.sick, {each.node: each for each in current}
         self.avoided = frozenset(each.node for each in current if each.cause != "wrong_clock")
@@ -143,7 +150,8 @@ class Verdict:
         factor, key = 1, (sickness.node, sickness.cause)
         if (last := self._episodes.get(key)) is not None:
             factor = last.hold_factor if now_ms < last.until_ms else min(2 * last.hold_factor, HOLD_FACTOR_MAX)
-        hold_ms = STUCK_HOLD_MS if sickness.cause == "stuck_disk" else factor * HOLD_MS
+        is_stuck = sickness.cause == "stuck_disk"
+        hold_ms = min(factor * STUCK_HOLD_MS, STUCK_HOLD_MS_MAX) if is_stuck else factor * HOLD_MS
         self._episodes[key] = _Episode(sickness, factor, now_ms + hold_ms)
 
 

@@ -19,6 +19,8 @@ TOLERANCE_MS = 250
 WRONG_MS = 5_000
 #: It must stay wrong for this long. If all clocks are set at once, their reports still arrive one by one.
 CONFIRM_MS = 1_500
+#: If the first two clocks of a larger group disagree, dates wait this long for a third one.
+DISPUTE_MS = 60_000
 
 
 class _Offset(NamedTuple):
@@ -42,6 +44,7 @@ class WallClock:
         #: The range in which this node's own offset is used.
         self._lowest_ms, self._highest_ms = -inf, inf
         self._checked_offset_ms = self._own_offset_ms()
+        self._member_count = self._first_report_ms = 0
         #: The time since which each wrong clock has been wrong.
         self._wrong_since_ms: dict[NodeId, int] = {}
 
@@ -60,6 +63,13 @@ class WallClock:
         """Returns the time if it is based on at least three clocks."""
         return self.now_ms() if len(self._offsets) > 1 else None
 
+    def is_disputed(self) -> bool:
+        """Returns True if a leader should not decide yet that a date has come. Nodes seldom start together."""
+        if self._highest_ms < inf or self._member_count < 3 or self.steady_ms() - self._first_report_ms > DISPUTE_MS:
+            return False
+        own_ms = self._own_offset_ms()
+        return any(not each.is_near(_Offset(own_ms, own_ms)) for each in self._offsets.values())
+
     def was_set(self) -> bool:
         """Returns True if this node's own clock has jumped since the last call."""
         before_ms, self._checked_offset_ms = self._checked_offset_ms, self._own_offset_ms()
@@ -69,6 +79,8 @@ class WallClock:
         def offset(wall_ms: int) -> _Offset:
             return _Offset(wall_ms - arrived_ms, wall_ms - arrived_ms + travelled_ms_max)
 
+        if not self._offsets:
+            self._first_report_ms = arrived_ms
         self._offsets[peer] = offset(report.wall_ms)
         if len(self._offsets) == 1 and report.agreed_ms is not None:
             # This node has started while another one is down. The peer still knows that node's clock.
@@ -78,6 +90,7 @@ class WallClock:
 
     def keep(self, members: Collection[NodeId]) -> None:
         """Forgets the clocks of removed members."""
+        self._member_count = len(members)
         if self._offsets.keys() - members:
             self._offsets = {peer: each for peer, each in self._offsets.items() if peer in members}
             self._vote(self._offsets.values())

@@ -49,7 +49,7 @@ async def test_each_protocol_records_its_administrative_operations(site):
     assert {(line["node"], line["address"]) for line in lines} == {("node1", "127.0.0.1")}
     assert lines[0]["request"] == {"queue": queue, "state": None, "background": False}
     assert lines[0]["response"] == {"ok": True, "purged": 1}
-    assert lines[3]["request"] == {"node": None, "seconds": 60, "at_next_write": True}
+    assert lines[3]["request"] == {"node": None, "seconds": 60, "at_next_write": True, "delay_ms": 0}
     assert lines[6]["request"] == {"database": 9, "arguments": ["async"]}
     assert 0 < (datetime.now(UTC) - datetime.fromisoformat(lines[0]["timestamp"])).total_seconds() < 60
     assert "secret-of" not in json.dumps(lines)

@@ -51,6 +51,7 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
         (flow_control, "CONTENDED_QUOTA", beside_max),
         (staging, "SLICE_STEPS", plan.slice_steps),
         (verdict, "HOLD_MS", 500),
+        (verdict, "STUCK_HOLD_MS_MAX", 1_000),
         (verdict, "HOLD_FACTOR_MAX", 2),
         (monitor, "LOSSES_WITHIN_MS", {2: 3_000}),
         # Scripts pause and time out by the CPU clock, which would make a run depend on the host.

@@ -11,6 +11,8 @@ from mufakat_server.services.simulation.world import mufakat_world
 pytestmark = pytest.mark.long
 
 FIXED = {"MUFAKAT_CACHE_LEASE_MS": "600"}
+#: Otherwise a slow node would be sick, and get no lease at all.
+TOLERANT = {"MUFAKAT_SICK_DELAY_MS": "1000"}
 
 
 async def ask(world, name, operation, **body):
@@ -50,7 +52,7 @@ def share_with_lease(settings, round_trip_ms, jitter_ms, *, is_one_node_far, wri
         writing.cancel()
         return min(valid) / 1_000
 
-    with mufakat_world(seed=5, groups=("cache",), settings=settings) as world:
+    with mufakat_world(seed=5, groups=("cache",), settings=settings | TOLERANT) as world:
         world.until_all_serve()
         leader = world.leader("cache")
         follower = next(node for node in world.nodes.values() if node is not leader)
@@ -94,7 +96,7 @@ def test_write_of_a_shared_key_waits_for_the_lease_of_a_killed_node(settings, le
         assert (await ask(world, other.name, "put", key="k", val="new"))["ok"]
         return asyncio.get_running_loop().time() - began
 
-    with mufakat_world(seed=5, groups=("cache",), settings=settings) as world:
+    with mufakat_world(seed=5, groups=("cache",), settings=settings | TOLERANT) as world:
         world.until_all_serve()
         world.sleep(2)
         leader = world.leader("cache")
@@ -109,7 +111,7 @@ def test_leases_are_long_only_while_the_network_is_slow():
         async with aiohttp.ClientSession() as session, session.get(url) as response:
             return await response.text()
 
-    with mufakat_world(seed=5, groups=("cache",)) as world:
+    with mufakat_world(seed=5, groups=("cache",), settings=TOLERANT) as world:
         world.until_all_serve()
         world.sleep(2)
         assert agreed_ms(world) == {220}
@@ -127,7 +129,7 @@ def test_leases_are_long_only_while_the_network_is_slow():
 @pytest.mark.parametrize(("stall_s", "every_s"), [(0.2, 1.4), (0.4, 1.4), (0.3, 4.0)])
 def test_link_that_stalls_now_and_then_keeps_its_lease(stall_s, every_s):
     """TCP stalls like this when it repeats a lost packet."""
-    with mufakat_world(seed=5, groups=("cache",)) as world:
+    with mufakat_world(seed=5, groups=("cache",), settings=TOLERANT) as world:
         world.until_all_serve()
         follower = next(node for node in world.nodes.values() if node is not world.leader("cache"))
         kept = []

@@ -181,7 +181,9 @@ def lead(world, node):
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"])
-def test_a_master_that_is_often_paused_is_kept_until_it_freezes(world, leader):
+def test_a_master_that_is_often_paused_is_kept_until_it_freezes(world, leader, monkeypatch):
+    """The verdict is off, because it would move the clients even though no timeout has expired."""
+    monkeypatch.setattr("mufakat_server.raft.health.verdict.PAUSES_MARGIN_MS", 1_000)
     lead(world, leader)
     heard = [listen(world, node, AGREED_NAME) for node in NODES]
 

@@ -10,7 +10,6 @@ import pytest
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.simulation.http_requests import ask
 from tests.simulation.redis_world import NODES, SETTINGS, connect
-from tests.simulation.test_sentinel import masters
 
 pytestmark = pytest.mark.long
 
@@ -56,6 +55,10 @@ def keep_writing(world):
     for work in (write, read):
         world.new_client().start(work(), work.__name__)
     return took_ms
+
+
+async def master(sentinel):
+    return (await (await connect(sentinel)).together(("SENTINEL", "get-master-addr-by-name", "mufakat")))[0][0]
 
 
 def causes(world, judge="n3"):
@@ -124,7 +127,7 @@ def test_a_sick_node_loses_its_leadership_its_lease_and_its_sentinel_clients(fau
         assert world.leader("cache").name != "n1"
         assert not world.nodes["n1"].context.nodes["cache"].may_serve_locally()
         assert max(took_ms) < NORMAL_MS
-        assert masters(world, "mufakat", ("n2", "n3")) == ["n3", "n2"]
+        assert [world.run(master(world.nodes[name])) for name in ("n2", "n3")] == [b"n3", b"n2"]
 
 
 @pytest.mark.parametrize("fault", [distant, lossy, slow_disk, throttled])
@@ -209,10 +212,10 @@ def test_a_stuck_node_sends_its_lock_waiter_away_and_that_waiter_blocks_nobody(i
         world.until(lambda: world.nodes["n1"].context.nodes["lock"].status().ready, 3, "n1 is ready")
 
 
-def test_a_stuck_node_ends_the_waits_of_its_redis_clients():
+def test_a_stuck_node_ends_the_waits_of_its_cache_clients():
     async def subscribe():
         client = await connect(world.nodes["n1"])
-        await client.together(("SUBSCRIBE", "news"))
+        await client.together(("PSUBSCRIBE", "*"))
         with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
             while True:
                 await client._read()
@@ -222,12 +225,16 @@ def test_a_stuck_node_ends_the_waits_of_its_redis_clients():
 
     with cluster("n2") as world:
         subscribed, popped = (world.new_client().start(work(), "wait") for work in (subscribe, pop))
+        post(world, "n2", "/cache/get", key="missing", lease_ttl=60)
+        body = {"key": "missing", "lease_ttl": 60, "wait": 50}
+        filled = world.new_client().start(request(world.url("n1") + "/cache/get", body), "wait")
         world.sleep(1)
 
         hung_disk(world)
         keep_writing(world)
-        world.until(lambda: subscribed.done() and popped.done(), WITHIN_S, "both clients are told")
+        world.until(lambda: subscribed.done() and popped.done() and filled.done(), WITHIN_S, "all clients are told")
 
+        assert filled.result()[0] == 503
         assert subscribed.exception() is None
         assert "READONLY" in str(popped.result())
 
@@ -245,3 +252,41 @@ def test_a_leader_with_a_wrong_clock_delivers_a_dated_message_on_time(error_s):
 
         assert 0 <= wall_ms() - due_ms < 100
         assert (world.leader("queue").name, causes(world)) == ("n1", {"n1": "wrong_clock"})
+
+
+@pytest.mark.parametrize("hangs_at", [10, 11])
+def test_a_follower_with_a_hung_disk_delivers_every_element_that_it_pops(hangs_at):
+    async def pop():
+        client, count = await connect(world.nodes["n1"]), 0
+        while isinstance((await client.together(("BLPOP", "list", 0)))[0], list):
+            count += 1
+        return count
+
+    async def story():
+        client, poppers = await connect(world.nodes["n2"]), asyncio.gather(pop(), pop(), pop())
+        for number in range(500):
+            await client.together(("RPUSH", "list", number))
+            if number == hangs_at:
+                hung_disk(world)
+        return sum(await poppers) + (await client.together(("LLEN", "list")))[0]
+
+    with cluster("n2") as world:
+        assert world.run(story(), within_s=60) == 500
+
+
+def test_after_a_cold_start_a_leader_with_a_wrong_clock_waits_for_the_third_clock():
+    with cluster("n2", "queue") as world:
+        date = datetime.fromtimestamp(world.nodes["n2"].context.environment.wall_ms() / 1000 + 600, UTC)
+        post(world, "n2", "/queue/push", queue="q", payload=1, not_before=date.isoformat())
+        post(world, "n2", "/queue/schedule", name="s", queue="q", payload=2, every=600)
+        for node in world.nodes.values():
+            node.kill()
+
+        world.nodes["n1"].wall_beginning_us += 1_800_000_000
+        for name in ("n1", "n2"):
+            world.nodes[name].start()
+        post(world, "n2", "/admin/transfer_leader", group="queue", to="n1")
+        world.sleep(2)
+        world.heal()
+
+        assert not post(world, "n2", "/queue/deq", queue="q", wait=3).get("msg_id")

@@ -32,8 +32,8 @@ from msgspec import Struct
 
 from mufakat_server.common.system.runtime import Background
 from mufakat_server.raft.core.types import NO_NODE
-from mufakat_server.raft.errors import OutcomeUnknown, RaftError
-from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError, StorageFailed
+from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import StepTimer
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.replicated.cancellations import Cancellations
@@ -165,6 +165,7 @@ class FillCoordinator:
         node.subscribe(LEASE_EXPIRED_TOPIC, self._on_lease_expired)
         node.subscribe(RESTORED_TOPIC, lambda _: self._on_restored())
         node.subscribe(CLOSED_TOPIC, self._on_closed)
+        node.subscribe(UNAVAILABLE_TOPIC, self._on_unavailable)
 
     @property
     def owed(self) -> int:
@@ -417,6 +418,11 @@ class FillCoordinator:
             self._request_fill(key, wait_list)
         for key in leases:
             self._return_if_unused(key)
+
+    def _on_unavailable(self, error: RaftError) -> None:
+        """Callers wait through an election, but not for this node's disk."""
+        if isinstance(error, StorageFailed):
+            _settle([caller for each in self._wait_lists.values() for caller in each.callers], error)
 
     def _on_closed(self, why: RaftError) -> None:
         """Fails all waiting callers when the node stops serving."""

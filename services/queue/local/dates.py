@@ -69,7 +69,7 @@ async def report_dates(context: NodeContext, node: Replica[QueueMachine]) -> Non
         if not node.leads:
             await node.wait_until(lambda: node.leads)
         changed.clear()
-        first = store_of(node).dates.first() if node.leads else None
+        first = store_of(node).dates.first() if node.leads and not context.wall_clock.is_disputed() else None
         now_ms = context.wall_clock.now_ms()
         wait_s = aligned(POLL_S)
         if first is not None and first[0] > now_ms:

@@ -81,7 +81,7 @@ async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> N
     """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
     period, times = FiringPeriod(), SharedTimes()
     while True:
-        while not node.leads:
+        while not node.leads or context.wall_clock.is_disputed():
             period = FiringPeriod()
             await node.wait_until(lambda: node.leads)
         now_ms = context.wall_clock.now_ms()

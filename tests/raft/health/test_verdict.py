@@ -97,11 +97,11 @@ def held_ms(verdict, cause, now_ms):
     return elapsed_ms
 
 
-def test_each_relapse_doubles_a_verdict_unless_it_rejects_clients():
+def test_each_relapse_doubles_a_verdict():
     slow, stuck, starts_ms = Verdict("a"), Verdict("a"), (0, 50_000, 100_000, 200_000 + RELAPSE_MS)
 
     assert [held_ms(slow, "slow_disk", each) / HOLD_MS for each in starts_ms] == [1, 2, 4, 1]
-    assert {held_ms(stuck, "stuck_disk", each) for each in starts_ms} == {STUCK_HOLD_MS}
+    assert [held_ms(stuck, "stuck_disk", 20_000 * each) / STUCK_HOLD_MS for each in range(5)] == [1, 2, 4, 8, 8]
 
 
 def test_a_majority_is_never_slow_and_a_wrong_clock_is_only_reported():
@@ -133,3 +133,13 @@ def test_a_late_event_loop_blames_neither_the_disk_nor_the_network_and_own_work_
     figures = examination.figures
     assert (figures.pauses.usual, figures.cpu_ms) == (paused_ms, 10 * cpu_ms)
     assert figures.disk == figures.round_trips["b"] == Level(0, 120)
+
+
+def test_earlier_crashes_of_one_node_do_not_hide_a_slow_one():
+    verdict, crashed = Verdict("a"), Sickness("b", "unstable_connection")
+    verdict.update([crashed], [THREE], 0)
+    assert verdict.avoided == {"b"}
+
+    verdict.update([crashed, Sickness("a", "slow_network")], [THREE], 1_000)
+
+    assert verdict.avoided == {"a"}

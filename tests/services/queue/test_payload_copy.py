@@ -43,6 +43,14 @@ class Group:
     def follower(self):
         return self.backlog.replica(self.lagging)
 
+    def mend_leader_last(self):
+        """An attempt to copy uses only the peers that are connected when it begins."""
+        hosts = [self.world.nodes[name].host for name in (self.lagging, self.other)]
+        for pair in (hosts, hosts[::-1]):
+            self.world.network.mend(*pair)
+        self.world.until(self.follower.connected_peers, 5, "the followers are connected")
+        self.world.mend()
+
     def begin_copy(self):
         self.world.mend()
         self.world.until(lambda: self.follower.payloads.files.file_bytes, 30, "the copy has begun")
@@ -136,7 +144,7 @@ def test_a_copy_continues_at_the_new_leader_when_the_leader_freezes(group):
 
 def test_a_leader_whose_reads_hang_costs_one_timeout(group):
     with patch.object(group.backlog.replica(group.leader).payloads, "serve", hang):
-        group.world.mend()
+        group.mend_leader_last()
 
         group.wait_installed(seconds=CHUNK_TIMEOUT_S + 15)
 
@@ -249,7 +257,7 @@ def test_a_follower_waits_for_a_payload_that_the_leader_has_not_reported_as_dama
         "no descriptors": (files, "open_readonly", open_no_payloads),
     }
     with patch.object(*faults[fault]):
-        group.world.mend()
+        group.mend_leader_last()
         group.world.sleep(CHUNK_TIMEOUT_S + 15)
         assert "1 payloads of the leader's snapshot are missing" in group.follower.status().not_ready_reason
 

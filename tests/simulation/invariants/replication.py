@@ -157,7 +157,7 @@ class InflightBounded(Observer):
             return
         config = core.config
         for peer, progress in core.progress.items():
-            if len(progress._inflight) > config.inflight_messages_max:
+            if len(progress._inflight) > config.inflight_messages_max + config.inflight_awaited_max:
                 self.fail(f"{node.id}: {progress.inflight_messages} messages on the way to {peer}")
             # The window is checked before sending, so one message may exceed it.
             beyond = max(config.append_bytes_max, 1_000)

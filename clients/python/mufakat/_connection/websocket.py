@@ -119,7 +119,7 @@ class WebSocketLink:
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
         #: The subscription and the count of each unanswered `$credit`.
-        self._credits: dict[int, tuple[WebSocketEvents, int]] = {}
+        self._credits: dict[int, tuple[int, int]] = {}
         #: The ends of the cancelled requests and subscriptions whose late results must be undone.
         self.late: set[asyncio.Future[Any]] = set()
         self._on_lost = on_lost
@@ -208,7 +208,7 @@ class WebSocketLink:
 
     def send_credit(self, of: int, count: int) -> None:
         self.send_control("$credit", of, count=count)
-        self._credits[self._last_id] = self._events[of], count
+        self._credits[self._last_id] = of, count
 
     async def close(self) -> None:
         """Closes the connection. Pending requests fail with `NodeLost`."""
@@ -310,9 +310,10 @@ class WebSocketLink:
             return
         events = self._events.get(number)
         if events is None:
-            if (credit := self._credits.pop(number, None)) and body.get("reason") == "not_under_way":
+            of, count = self._credits.pop(number, (0, 0))
+            if of in self._events and body.get("reason") == "not_under_way":
                 # An older node drops credit that arrives together with the subscription.
-                credit[0].allow(credit[1])
+                self._events[of].allow(count)
             elif number == SOCKET_ID and "sick" in body and self._on_health is not None:
                 self.is_sick = bool(body["sick"])
                 self._on_health()

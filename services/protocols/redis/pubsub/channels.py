@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.telemetry.metrics import RequestKind
-from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.errors import RaftError, StorageFailed
 from mufakat_server.raft.hooks import CLOSED_TOPIC, RESTORED_TOPIC, UNAVAILABLE_TOPIC
 from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
@@ -141,7 +141,7 @@ class Channels:
         self._ignore_keys: Callable[[], None] | None = None
         self._node.subscribe(MESSAGES_TOPIC, self._enqueue)
         self._node.subscribe(RESTORED_TOPIC, lambda _: self._on_missed("the node installed a snapshot"))
-        self._node.subscribe(UNAVAILABLE_TOPIC, lambda _: self._disconnect_all("the node is unavailable", but=ALL))
+        self._node.subscribe(UNAVAILABLE_TOPIC, self._on_unavailable)
         self._node.subscribe(UNAVAILABLE_TOPIC, self._fail_positions)
         self._node.subscribe(CLOSED_TOPIC, self._fail_positions)
 
@@ -379,6 +379,9 @@ class Channels:
         """Disconnects a subscriber that the cluster cannot serve. No command is running, so count a failure here."""
         session.call.context.metrics.requests[RequestKind("redis.subscribe", GROUP), 503].observe(0)
         self._disconnect(session, why)
+
+    def _on_unavailable(self, error: RaftError) -> None:
+        self._disconnect_all("the node is unavailable", but=None if isinstance(error, StorageFailed) else ALL)
 
     def _disconnect_all(self, why: str, but: bytes | None = None) -> None:
         """Disconnects all subscribers, except those that use only Sentinel channels and the pattern `but`."""

@@ -32,7 +32,7 @@ class FieldSweeper:
             self._context.background.start("remove due hash fields", self._sweep())
 
     def _next_request(self) -> CommandRequest | None:
-        if not self._node.leads or not self._node.machine.has_state:
+        if not self._node.leads or not self._node.machine.has_state or self._context.wall_clock.is_disputed():
             return None
         due = map(key_in, self._node.machine.inner.store.field_deadlines.due(self._context.wall_clock.now_ms()))
         # The limit may have been lowered. No command can use a longer key then, and it must not hold up the others.
