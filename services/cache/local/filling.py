@@ -422,7 +422,7 @@ class FillCoordinator:
     def _on_unavailable(self, error: RaftError) -> None:
         """Callers wait through an election, but not for this node's disk."""
         if isinstance(error, StorageFailed):
-            _settle([caller for each in self._wait_lists.values() for caller in each.callers], error)
+            _settle(tuple(caller for each in self._wait_lists.values() for caller in each.callers), error)
 
     def _on_closed(self, why: RaftError) -> None:
         """Fails all waiting callers when the node stops serving."""
