@@ -59,7 +59,7 @@ def test_seeds_pass_all_checks(arguments):
 @pytest.mark.parametrize("group", [CORE, pytest.param("lock", marks=nightly)])
 def test_a_growing_load_causes_an_election_only_if_timeouts_do_not_adapt(group, kind):
     """The seeds are selected by their plans. Delays are random, so fixed timeouts survive some of these seeds."""
-    plans = map(CorePlan if group == CORE else Plan, range(1, 1_000))
+    plans = map(CorePlan if group == CORE else Plan, range(1, 5_000))
     load = Load(kind, grows=True, is_alone=True)
     seeds = (plan.seed for plan in plans if plan.node_count == 3 and plan.load == load)
     bug = replace(load_bugs()["timeouts_do_not_adapt"], group=group)
