@@ -119,6 +119,10 @@ class WaitList(Struct, eq=False):
     #: Another `Fill` is needed, because something has changed since the last one was proposed.
     news: bool = False
 
+    def unsettled(self) -> tuple[Caller, ...]:
+        """A settled caller stays in the list until its task runs. A lease for that caller would go unused."""
+        return tuple([each for each in self.callers if not each.outcome.done()])
+
 
 class HeldLease(Struct, eq=False):
     """A lease that callers at this node hold."""
@@ -277,9 +281,8 @@ class FillCoordinator:
     async def _fill_loop(self, key: str, wait_list: WaitList) -> None:
         """Proposes fills for `key` until no caller waits or nothing has changed since the last fill."""
         try:
-            while wait_list.news and wait_list.callers:
+            while wait_list.news and (callers := wait_list.unsettled()):
                 wait_list.news = False
-                callers = tuple(wait_list.callers)
                 claimant = self._claimant(key, callers) if self._node.machine.has_state else callers[0]
                 claimant.await_result()
                 deadline_ms = max([caller.deadline_ms for caller in callers])
