@@ -9,7 +9,7 @@ from collections.abc import Callable, Container
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from .core.quorum import quorum_size
+from .core.quorum import is_quorum
 from .core.types import NO_NODE, NodeId, Role
 from .errors import OutcomeUnknown, TransferFailed
 from .hooks import LEADERLESS_SECONDS, UNAVAILABLE_TOPIC
@@ -99,7 +99,7 @@ def start_transfer(node: NodeView, to: NodeId) -> TransferReply:
 def leave_to_healthy(node: NodeView, healthy: Container[NodeId]) -> NodeId:
     """Starts a transfer if this node leads and the `healthy` peers are a majority. Returns the successor, if any."""
     successors = [peer for peer in _responsive_successors(node) if peer in healthy]
-    is_spare = len(successors) >= quorum_size(len(node.core.configuration.voters))
+    is_spare = is_quorum(successors, node.core.configuration.voters)
     return successors[0] if is_spare and node.transfer_leadership(successors[0]) else NO_NODE
 
 

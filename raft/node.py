@@ -215,7 +215,7 @@ class RaftNode(Driver[StateMachineT]):
         if self.closed is not None:
             raise self.closed
         if self.stuck_reason and self.core.heard_commit_index > self.core.log.last_index:
-            # The leader sends no more entries until the disk has stored the earlier ones.
+            # The leader's window for this node is full, so the read would only time out.
             raise self._disk_error()
         if self.reads.count >= self.config.core.reads_waiting_max:
             raise Overloaded("this node has too many pending reads; retry later")

@@ -428,7 +428,7 @@ def members_of(*defining: str) -> set[str]:
 
 
 def test_services_use_only_the_interface_of_a_replica():
-    """mypy checks this wherever it knows the type. This test goes by names, so it also covers the type `Any`."""
+    """mypy cannot check a value of the type `Any`, so this test compares attribute names."""
     hidden = members_of("raft.node", "raft.driver") - members_of("raft.replica")
     replica = re.compile(r"(node|replica|nodes\[.*\]|node\(\)|replica_of\(.*\)|raft|deadlines)$")
     parts = {"core", "applier", "pulse", "snapshotter"}

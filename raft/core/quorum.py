@@ -1,6 +1,6 @@
 """Pure functions for majority decisions (Raft paper 5.2, 5.3). A group without voters cannot decide anything."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from enum import Enum
 
 from .types import NodeId
@@ -15,6 +15,11 @@ class VoteResult(Enum):
 def quorum_size(voters: int) -> int:
     """Returns the size of a majority."""
     return voters // 2 + 1
+
+
+def is_quorum(nodes: Container[NodeId], voters: Sequence[NodeId]) -> bool:
+    """Returns True if `nodes` contains a majority of `voters`."""
+    return len([voter for voter in voters if voter in nodes]) >= quorum_size(len(voters))
 
 
 def quorum_value(values: Mapping[NodeId, int], voters: Sequence[NodeId]) -> int:

@@ -33,6 +33,8 @@ FRESH_MS = 1_500
 NORMAL_MS = 60_000
 #: Pauses of this total length between two quiet reports start an examination.
 PAUSED_MS_MAX = 400
+#: An older unfinished write starts one too, so that the figures of the peers arrive before the disk counts as stuck.
+WRITE_AGE_MS_MAX = STUCK_MS // 6
 #: A peer is unsteady while it was lost this many times within this time.
 LOSSES_WITHIN_MS = {2: 10_000, 4: 150_000}
 #: Losses within this time are one event, because two nodes have several connections.
@@ -105,7 +107,7 @@ class Monitor:
 
     def _on_pulse(self, replica: RaftNode) -> None:
         core, now_ms = replica.core, self._now_ms()
-        if core.timeouts.was_delayed or (replica.disk.waiting and _write_age_ms(replica) > STUCK_MS // 6):
+        if core.timeouts.was_delayed or (replica.disk.waiting and _write_age_ms(replica) > WRITE_AGE_MS_MAX):
             core.timeouts.was_delayed = False
             self._request_examination(now_ms)
         if self._examination is None and (self._clock.was_set() or now_ms >= self._report_due_ms):
@@ -182,7 +184,7 @@ class Monitor:
         is_serving &= not self._links.partition.is_active
         if (found := self._examination) is None:
             return Figures(is_serving)
-        unsteady = tuple([name for name, peer in self._peers.items() if peer.losses_ms and peer.is_unsteady(now_ms)])
+        unsteady = tuple([name for name, peer in self._peers.items() if peer.is_unsteady(now_ms)])
         write_age_ms = max(map(_write_age_ms, self._replicas))
         return replace(found.figures, is_serving=is_serving, write_age_ms=write_age_ms, unsteady=unsteady)
 
@@ -211,6 +213,7 @@ class Monitor:
         transit_ms = self._transits_ms[name] = now_ms - report.steady_ms
         if report.wants_examination:
             self._examine(now_ms + FRESH_MS, now_ms)
+        # The round trip of a first report is unknown, so that report only corrects a large error of the clock.
         round_trip_ms = WRONG_MS
         if is_first:
             self._report()

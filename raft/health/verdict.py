@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import inf
 from operator import attrgetter
 
-from ..core.quorum import quorum_size
+from ..core.quorum import is_quorum, quorum_size
 from ..core.types import NodeId
 from .figures import Figures, Level
 from .sickness import CAUSES, Cause, Sickness
@@ -36,23 +36,20 @@ class Group:
     voters: Sequence[NodeId]
     leader: NodeId
 
-    def is_majority(self, nodes: Collection[NodeId]) -> bool:
-        return sum(each in nodes for each in self.voters) >= quorum_size(len(self.voters))
-
 
 def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) -> Iterator[Sickness]:
     """Yields the symptoms of the group's members. `figures` has the reachable nodes. An older release has the default
     figures, which show no symptom."""
     for node in group.members:
         peers = {each: figures[each] for each in group.voters if each != node and each in figures}
-        if group.is_majority([name for name, each in peers.items() if node in each.unsteady]):
+        if is_quorum([name for name, each in peers.items() if node in each.unsteady], group.voters):
             yield Sickness(node, "unstable_connection")
         if (own := figures.get(node)) is None:
             continue
         if own.write_age_ms >= STUCK_MS and any(own.write_age_ms > RATIO * _write_ms(it) for it in peers.values()):
             yield Sickness(node, "stuck_disk", own.write_age_ms)
         peers = {name: each for name, each in peers.items() if each.is_serving and each.write_age_ms < STUCK_MS}
-        if own.is_serving and group.is_majority(peers):
+        if own.is_serving and is_quorum(peers, group.voters):
             for cause, own_ms, peers_ms in _delays(group, node, own, peers):
                 if own_ms > RATIO * peers_ms + (PAUSES_MARGIN_MS if cause == "slow_processor" else margin_ms):
                     yield Sickness(node, cause, own_ms, peers_ms)
@@ -69,7 +66,7 @@ def _delays(
     quorum = quorum_size(len(group.voters))
     roomy = {name: each for name, each in peers.items() if (each.cpu_limit_ms or inf) >= HEADROOM * own.cpu_ms}
     known = sorted(each.pauses.worst for each in roomy.values() if each.pauses)
-    if own.pauses and known and group.is_majority(roomy):
+    if own.pauses and known and is_quorum(roomy, group.voters):
         yield "slow_processor", own.pauses.usual, known[:quorum][-1]
     if own.disk and (known := sorted(each.disk.worst for each in peers.values() if each.disk)):
         yield "slow_disk", own.disk.usual, known[:quorum][-1]
@@ -157,4 +154,4 @@ class Verdict:
 
 def _is_spare(node: NodeId, avoided: set[NodeId], groups: Iterable[Group]) -> bool:
     """Returns True if a group of `node` has a majority without it and without the nodes that are already avoided."""
-    return any(each.is_majority({*each.voters} - avoided - {node}) for each in groups if node in each.members)
+    return any(is_quorum({*each.voters} - avoided - {node}, each.voters) for each in groups if node in each.members)

@@ -64,7 +64,7 @@ class WallClock:
         return self.now_ms() if len(self._offsets) > 1 else None
 
     def is_disputed(self) -> bool:
-        """Returns True if a leader should not decide yet that a date has come. Nodes seldom start together."""
+        """Returns True while the only two known clocks disagree, and a third node may still start."""
         if self._highest_ms < inf or self._member_count < 3 or self.steady_ms() - self._first_report_ms > DISPUTE_MS:
             return False
         own_ms = self._own_offset_ms()

@@ -168,7 +168,7 @@ class FillCoordinator:
         node.subscribe(LEASE_ENDED_TOPIC, self._on_lease_ended)
         node.subscribe(LEASE_EXPIRED_TOPIC, self._on_lease_expired)
         node.subscribe(RESTORED_TOPIC, lambda _: self._on_restored())
-        node.subscribe(CLOSED_TOPIC, self._on_closed)
+        node.subscribe(CLOSED_TOPIC, self._fail_all)
         node.subscribe(UNAVAILABLE_TOPIC, self._on_unavailable)
 
     @property
@@ -425,9 +425,9 @@ class FillCoordinator:
     def _on_unavailable(self, error: RaftError) -> None:
         """Callers wait through an election, but not for this node's disk."""
         if isinstance(error, StorageFailed):
-            _settle(tuple(caller for each in self._wait_lists.values() for caller in each.callers), error)
+            self._fail_all(error)
 
-    def _on_closed(self, why: RaftError) -> None:
+    def _fail_all(self, why: RaftError) -> None:
         """Fails all waiting callers when the node stops serving."""
         for wait_list in self._wait_lists.values():
             _settle(tuple(wait_list.callers), why)

@@ -12,7 +12,7 @@ DATE_MS, HOUR_MS = 1_800_000_000_000, 3_600_000
 
 
 class Host:
-    """A node whose clock, and whose peers' clocks, are wrong by the given milliseconds."""
+    """A node with peers. The arguments are the errors of their clocks, in milliseconds."""
 
     def __init__(self, own_ms, *peers_ms):
         self.steady_ms, self.own_ms = 5_000, own_ms

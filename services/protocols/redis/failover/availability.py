@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from mufakat_server.common.settings.parsers import Address
 from mufakat_server.common.wire import WireError, pack, pack_known, unpacker
-from mufakat_server.raft.core.quorum import quorum_size
+from mufakat_server.raft.core.quorum import is_quorum
 from mufakat_server.raft.hooks import LEADERLESS_SECONDS, PEER_LOST_TOPIC
 from mufakat_server.raft.pulse import PULSE_MS
 from mufakat_server.services.base.node.context import NodeContext
@@ -130,7 +130,7 @@ class Availability:
 
     def is_spare(self) -> bool:
         """Returns True if the group would keep its majority without this node."""
-        return self._is_majority(self._healthy_peers())
+        return is_quorum(self._healthy_peers(), self._node.configuration.voters)
 
     def _healthy_peers(self) -> list[str]:
         return [name for name, peer in self._peers.items() if peer.since_ms not in (None, UNKNOWN)]
@@ -138,16 +138,12 @@ class Availability:
     def _has_failed(self, lost: str, lost_ms: int) -> bool:
         """Returns True if a majority was heard since `lost_ms` and does not reach `lost` either."""
         agreeing = [name for name, reached in self._witnesses(lost_ms).items() if lost not in reached]
-        return self._is_majority([self._node.id, *agreeing])
+        return is_quorum([self._node.id, *agreeing], self._node.configuration.voters)
 
     def _witnesses(self, since_ms: int) -> dict[str, tuple[str, ...]]:
         """Returns the peers that were heard since `since_ms`, each with the nodes that it reaches."""
         heard = ((name, peer) for name, peer in self._peers.items() if peer.heard_ms >= since_ms)
         return {name: peer.beacon.reached for name, peer in heard if peer.lost_ms is None}
-
-    def _is_majority(self, nodes: list[str]) -> bool:
-        voters = self._node.configuration.voters
-        return len({*nodes} & {*voters}) >= quorum_size(len(voters))
 
     def _has_old_peers(self) -> bool:
         return any(self._node.peers.is_old(name) for name in self._healthy_peers())
