@@ -332,12 +332,20 @@ class Settings:
         parse_choice("volatile-first", "noeviction", "volatile-lru", "allkeys-lru"),
     )
     cache_lines_max: int = _setting(
-        100_000, "Maximum number of cache lines that this node serves from memory.", bounds=(1, 100_000_000)
+        100_000,
+        "Maximum number of cache lines that this node serves from memory. If not set, a busy node serves all lines.",
+        bounds=(1, 100_000_000),
     )
     cache_lines_bytes_max: int = _setting(
         128 << 20,
         "Maximum total size of locally cached lines (keys, values and responses). A larger line is not cached.",
         bounds=(1_024, 1 << 40),
+    )
+    cache_sharing_reads_min: int = _setting(
+        200,
+        "This node shares every cache line once this many read requests in one second have needed the leader. "
+        "0: it never does.",
+        bounds=(0, 1_000_000),
     )
     cache_key_bytes_max: int = _setting(
         16 << 10,

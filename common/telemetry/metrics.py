@@ -169,6 +169,7 @@ class Metrics:
         "Cache reads that found the key through the Raft log instead of in local memory"
     )
     cache_lines = GaugeFamily("Cache lines on this node by MESI state", "state")
+    cache_sharing = GaugeFamily("1 if this node shares every cache line")
     cache_transitions_total = CounterFamily("MESI state transitions of cache lines on this node", "from", "to")
     cache_invalidation_wait_seconds = HistogramFamily("Time that a write waited for invalidations")
     cache_fill_leases = GaugeFamily("Missing keys for which a client holds a fill lease")

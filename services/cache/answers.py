@@ -171,10 +171,11 @@ class LineShown(Row, kw_only=True):
 
 class Listed(Answer, kw_only=True):
     """A page of lines, sorted by key, in the format of `/cache/line`. Pass `next` as `after` to get the next page.
-    `next` is null on the last page."""
+    `next` is null on the last page. `sharers` lists the busy nodes that share every line."""
 
     lines: list[Row]
     next: str | None
+    sharers: list[str]
 
 
 class Element(Struct, kw_only=True):
@@ -265,7 +266,7 @@ class Found(TypedDict, total=False):
 def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:
     """Returns the read result for a line that this node serves from its own memory (a local hit). `share` is the
     number of values in the response: the limits on how much of a Redis collection is shown are divided by it."""
-    state = line.directory.state_of(coherence.node_id)
+    state = coherence.state_of(line)
     value = Raw(line.value if type(line.value) is bytes else json_of(line.value, share))
     return {"hit": True, "val": value, "state": state, "version": line.version, "source": "local"}
 

@@ -17,7 +17,7 @@ from mufakat_server.services.base.api.search import search
 from mufakat_server.services.base.node.context import NodeContext
 
 from . import GROUP
-from .answers import Row
+from .answers import Listed, Row
 from .bodies import LinesQuery
 from .databases import ESCAPE, key_in, stored_prefixes
 from .layouts import type_of
@@ -37,15 +37,16 @@ async def row_of(call: Call[CacheMachine], key: str) -> Row | None:
     return rows[0] if rows else None
 
 
-async def page_of(call: Call[CacheMachine], query: LinesQuery) -> tuple[list[Row], str | None]:
-    """Returns one page of rows, sorted by key, and the cursor of the next page."""
+async def page_of(call: Call[CacheMachine], query: LinesQuery) -> Listed:
+    """Returns one page of rows, sorted by key."""
     store = await current_store(call, None)
     prefixes = narrowed(stored_prefixes(call.prefixes), query.prefix)
     keys, more = await search(store.page, prefixes, query.after, query.limit, query.contains, _shown)
     fitting = bisect_right(list(accumulate(map(len, keys))), PAGE_CHARACTERS_MAX)
     if fitting < len(keys):
         keys, more = keys[:fitting], keys[fitting - 1]
-    return await _with_pending(call.context, _rows(call.context, store, keys)), more
+    rows, sharers = _rows(call.context, store, keys), list(store.sharers.nodes)
+    return Listed(lines=await _with_pending(call.context, rows), next=more, sharers=sharers)
 
 
 async def current_store(call: Call[CacheMachine], keys: list[str] | None) -> LineStore:
@@ -71,18 +72,19 @@ def _rows(context: NodeContext, store: LineStore, keys: Iterable[str]) -> list[R
     clock advances only when an entry is applied."""
     now_ms = context.nodes[GROUP].cluster_time_ms()
     found = filter(None, map(store.line, keys))
-    return [_row(context, line, store.deadline_of(line), now_ms) for line in found if store.is_live(line, now_ms)]
+    return [_row(context, store, line, now_ms) for line in found if store.is_live(line, now_ms)]
 
 
-def _row(context: NodeContext, found: Line, deadline_ms: int | None, now_ms: int) -> Row:
+def _row(context: NodeContext, store: LineStore, found: Line, now_ms: int) -> Row:
     """Returns the row of one line, with its state at every node of the cluster."""
-    nodes = sorted({*context.settings.cluster, *(node for node, _ in found.directory.holders)})
+    directory, deadline_ms = store.sharers.directory_of(found), store.deadline_of(found)
+    nodes = sorted({*context.settings.cluster, *(node for node, _ in directory.holders)})
     return Row(
         key=found.key,
         type=type_of(found.value),
         version=found.version,
         bytes=len(found.value),
-        states={node: found.directory.state_of(node) for node in nodes},
+        states={node: directory.state_of(node) for node in nodes},
         tags=list(found.tags),
         pending=None,
         expires_in_s=None if deadline_ms is None else (deadline_ms - now_ms) / 1000,

@@ -38,6 +38,8 @@ from .local.invalidations import Invalidations
 from .local.lines import make_local_lines
 from .local.outages import Outages
 from .local.renewals import Renewals
+from .local.sharing import Sharing
+from .local.uses import UseReporter
 from .reading import find, read_many, read_one, read_rows
 from .replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from .replicated.expiry_and_invalidation import INVALIDATED_TOPIC
@@ -64,6 +66,8 @@ def attach(context: NodeContext, node: Replica[CacheMachine]) -> ServiceHooks:
     """Sets up the node's local cache and the leader's tracking of invalidations. Runs before any entry is applied."""
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
+    context.parts[Sharing] = Sharing(context, node)
+    context.parts[UseReporter] = UseReporter(node, coherence.uses, context.background)
     context.parts[WriteBatcher] = WriteBatcher(context)
     invalidations = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
     _attach_parts(context, node, coherence)
@@ -302,8 +306,7 @@ async def lines(call: Call[CacheMachine], body: bodies.LinesQuery) -> answers.Li
     Expired and invalidated lines are skipped, so a page may have fewer than `limit` rows even if more pages follow.
     Long keys also shorten a page. A search with `contains` reads at most 100,000 keys per page.
     """
-    rows, following = await page_of(call, body)
-    return answers.Listed(lines=rows, next=following)
+    return await page_of(call, body)
 
 
 @cache.events(

@@ -1,7 +1,8 @@
-"""Implements cache reads. A line is a key with its value. A read takes one of four paths:
+"""Implements cache reads. A line is a key with its value. A read takes one of five paths:
 
 - A line that this node has cached is served without asking another node (a *local hit*, `source: local`).
 - Otherwise, a read with `stale_ok` is served from this node's replica, which may be outdated (`source: replica`).
+- A node that shares every line reads its replica, and may wait for the release of a recent change (`source: local`).
 - A key that does not exist needs only a ReadIndex round (`hit: false`), unless the key was removed recently.
 - Any other read is a *fill*: a `Fill` command in the log, after which this node may cache the line. With `wait` or
   `lease_ttl`, a missing key always needs a fill, which may grant the fill lease (the right to compute the value).
@@ -11,7 +12,7 @@ had when the `Fill` was applied, even if this node's replica has a newer value b
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
@@ -34,6 +35,7 @@ from .layouts import json_of
 from .local.coherence import Coherence
 from .local.filling import FillCoordinator
 from .local.lines import LocalLine
+from .local.sharing import Sharing
 from .replicated.collection import Collection
 from .replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from .replicated.line import Line
@@ -84,10 +86,14 @@ async def read_one(call: Call[CacheMachine], asked: ReadBody) -> Found:
         result = await _read_with_lease(call, asked, key)
     elif asked.stale_ok:
         result = _read_stale(coherence, key)
-    elif await _absent(call, coherence, [key]):
-        result = _ABSENT
+    elif lines := await _read_shared(call, coherence, [key]):
+        result = _found(coherence, lines[key])
     else:
-        result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
+        context.parts[Sharing].count_remote_reads()
+        if await _absent(call, coherence, [key]):
+            result = _ABSENT
+        else:
+            result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
     _count_reads(context, [result])
     if "lease" in result:
         # Register an undo, so that another caller gets the fill lease if this response cannot be delivered.
@@ -100,6 +106,19 @@ async def read_many(call: Call[CacheMachine], asked: KeysBody) -> list[Item]:
     context = call.context
     keys = [key_of(context, key, "keys") for key in asked.keys]
     coherence = context.parts[Coherence]
+    if lines := await _read_shared(call, coherence, keys):
+        results = {key: _found(coherence, line, len(keys)) for key, line in lines.items()}
+    else:
+        results = await _hit_or_fill(call, coherence, keys)
+    size = sum(memoryview(results[key]["val"]).nbytes for key in keys if results[key]["hit"])
+    if size > MGET_BYTES_MIN and size > (limits := limits_of(context)).command_bytes:
+        limits = replace(limits, command_bytes=max(MGET_BYTES_MIN, limits.command_bytes))
+        raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The values have {size} bytes") + ".")
+    _count_reads(context, list(results.values()))
+    return [item_of(key, results[key]) for key in keys]
+
+
+async def _hit_or_fill(call: Call[CacheMachine], coherence: Coherence, keys: list[str]) -> dict[str, Found]:
     held = {key: coherence.may_serve(key) for key in keys}
     found = {key: None if line is None else hit_of(coherence, line, len(keys)) for key, line in held.items()}
     unknown = [key for key, result in found.items() if result is None]
@@ -112,12 +131,7 @@ async def read_many(call: Call[CacheMachine], asked: KeysBody) -> list[Item]:
                 results[key] = _ABSENT
             elif line.version != results[key].get("version"):
                 results[key] = {**hit_of(coherence, line, len(keys)), "source": "fill"}
-    size = sum(memoryview(results[key]["val"]).nbytes for key in keys if results[key]["hit"])
-    if size > MGET_BYTES_MIN and size > (limits := limits_of(context)).command_bytes:
-        limits = replace(limits, command_bytes=max(MGET_BYTES_MIN, limits.command_bytes))
-        raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The values have {size} bytes") + ".")
-    _count_reads(context, list(results.values()))
-    return [item_of(key, results[key]) for key in keys]
+    return results
 
 
 class SupersededLine(Struct, frozen=True):
@@ -132,9 +146,12 @@ class SupersededLine(Struct, frozen=True):
 Row = Line | SupersededLine
 
 
-async def read_rows(call: Call[CacheMachine], keys: Iterable[str]) -> dict[str, Row | None]:
+async def read_rows(call: Call[CacheMachine], keys: Sequence[str]) -> Mapping[str, Row | None]:
     """Reads the keys atomically. A missing key maps to None."""
     coherence = call.context.parts[Coherence]
+    if lines := await _read_shared(call, coherence, keys):
+        _count_reads(call.context, [_ABSENT if line is None else _HELD for line in lines.values()])
+        return lines
     rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
     results = await _read_through_log(call, coherence, [key for key, row in rows.items() if row is None])
     for key, result in results.items():
@@ -149,8 +166,24 @@ async def read_rows(call: Call[CacheMachine], keys: Iterable[str]) -> dict[str, 
     return rows
 
 
+async def _read_shared(call: Call[CacheMachine], coherence: Coherence, keys: Sequence[str]) -> dict[str, Line | None]:
+    """Reads the keys atomically as a sharer. Returns nothing if that is not possible."""
+    if (read := coherence.read_shared(keys)) is None:
+        return {}
+    lines, index = read
+    if index > call.node().released_index():
+        await wait_released(call, index)
+    return lines
+
+
+def _found(coherence: Coherence, line: Line | None, share: int = 1) -> Found:
+    return _ABSENT if line is None else hit_of(coherence, line, share)
+
+
 async def _read_through_log(call: Call[CacheMachine], coherence: Coherence, keys: list[str]) -> dict[str, ReadResult]:
     """Reads keys that had no local hit."""
+    if keys:
+        call.context.parts[Sharing].count_remote_reads()
     results = dict.fromkeys(await _absent(call, coherence, keys), _NOT_FILLED)
     missing = [key for key in keys if key not in results]
     step = min(KEYS_MAX, 1 + FILLED_CHARACTERS_MAX // (1 + max(map(len, missing), default=0)))
@@ -261,6 +294,7 @@ async def _read_with_lease(call: Call[CacheMachine], asked: ReadBody, key: str) 
         fill=asked.fill,
     )  # fmt: skip
     if result["hit"]:
+        context.parts[Sharing].count_remote_reads()
         return _filled(context.parts[Coherence], key, result)
     left_s = max(0, result["lease_expires_ms"] - call.node().cluster_time_ms()) / 1000
     found: Found
@@ -282,6 +316,7 @@ def _read_stale(coherence: Coherence, key: str) -> Found:
     held = coherence.store.line(key)
     if held is None:
         return {**_ABSENT, "stale": True}
+    coherence.uses.record((held,))
     return {**hit_of(coherence, held), "source": "replica", "stale": True}
 
 

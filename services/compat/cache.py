@@ -27,8 +27,8 @@ STORE = Conversion(
     replaced=("in_force", "limits", "limits_evictions", "lines", "sweeps_by_command", "tag_bytes"),
     unused=(
         "is_frozen", "is_policy_set", "key_events", "large", "late_locks", "offsets", "outages_ms", "policy",
-        "precomputed", "removals", "replies", "scripts", "sender_results", "spared_from", "subscriptions",
-        "unsettled", "uploads",
+        "precomputed", "removals", "replies", "scripts", "sender_results", "sharers", "spared_from",
+        "subscriptions", "unsettled", "uploads",
     ),
 )  # fmt: skip
 LINES = Conversion(

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.base.replicated.limits import WhenFull
-from mufakat_server.services.cache.local import change_feed, coherence, filling, renewals
+from mufakat_server.services.cache.local import change_feed, coherence, filling, renewals, uses
 from mufakat_server.services.cache.replicated import uploads
 from mufakat_server.services.cache.replicated.tables import (
     fill_leases,
@@ -163,6 +163,10 @@ _CACHE = (
     FixedLimit(
         "node_removals_max", coherence.REMOVED_MAX, "evicts",
         "Removals that other nodes may not have seen yet. With more, a read of a missing key takes longer.",
+    ),
+    FixedLimit(
+        "node_unreported_keys_max", uses.UNREPORTED_MAX, "evicts",
+        "Keys whose reads this node has not reported for eviction yet. With more, the oldest reads do not count.",
     ),
     _cancellations(lambda fills: fills.owed, filling.FillCoordinator),
 )  # fmt: skip

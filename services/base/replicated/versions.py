@@ -21,7 +21,7 @@ from .command import Command, CommandResult, Description
 from .subjects import public
 
 #: The highest log version that this release supports.
-KNOWN = 14
+KNOWN = 15
 
 # The table of versions. Each version lists its new commands and fields, and then the constants of its new rules.
 
@@ -131,6 +131,8 @@ PAYLOAD_FILES_SINCE = 14
 DISK_LIMIT_SINCE = 14
 #: Cache: snapshots have "lines" rows. They are faster to restore than a row per line.
 COLUMNS_SINCE = 14
+
+# Version 15. Cache: `SetSharing`, `MarkUsed`.
 
 
 class UnknownCommand(ValueError):

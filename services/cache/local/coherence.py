@@ -4,9 +4,11 @@ A *line* is a key with its value. A *holder* is a node that may cache the line. 
 the Raft log. A local hit is linearizable, although it contacts no other node. It has three conditions:
 
 1. The local state machine lists this node as a holder of the line.
-2. This node itself wrote or filled exactly this version, and that command has completed (see `grant`). The leader
-   delays the completion until no node can serve a value that this entry or an earlier entry has replaced.
+2. The line's version is *released*: no node can serve a value that this entry or an earlier one has replaced. The
+   node knows this once its own write or fill has completed (see `grant`). A sharer also uses the released index.
 3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
+
+A *sharer* becomes a holder without a fill. It also knows which keys are missing, because a new key waits for it.
 
 Request handlers must not check these conditions themselves. They call `may_serve` and respond with the returned line,
 with no `await` in between. `services.cache.local.lines` limits the number of lines that a node may serve.
@@ -14,23 +16,34 @@ with no `await` in between. `services.cache.local.lines` limits the number of li
 
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from mufakat_server.common.settings.config import Settings
 from mufakat_server.common.telemetry.metrics import Metrics
-from mufakat_server.raft.hooks import DROPPED_TOPIC
+from mufakat_server.raft.hooks import CURRENT_TOPIC, DROPPED_TOPIC
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..replicated.directory import STATES, I
+from ..replicated.directory import STATES, I, State
+from ..replicated.fills import SHARING_TOPIC, SharingEvent
 from ..replicated.line import Line, Transition
 from ..replicated.machine import CacheMachine
+from ..replicated.sharers import Sharers
 from ..replicated.store import TRANSITION_TOPIC, LineStore
 from .lines import CACHED_RESPONSE_BYTES_MAX, CACHED_RESPONSES, LocalLine, LocalLines, make_local_lines
+from .uses import Uses
 
 #: Maximum number of recently removed keys that a node remembers. Beyond that, it forgets the oldest removal. To be
 #: safe, it then assumes that any missing key may have been removed at the time of the forgotten removal.
 REMOVED_MAX = 100_000
 #: Maximum number of outdated removals that one call of `is_surely_absent` forgets.
 FORGOTTEN_PER_CALL_MAX = 100
+
+
+class Removal(NamedTuple):
+    #: `unpaused_ms` when this node applied the removal. The entry's timestamp would be too early, because the entry
+    #: may commit much later.
+    applied_ms: int
+    log_index: int
 
 
 class Coherence:
@@ -40,24 +53,31 @@ class Coherence:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held
-        #: Removed key -> `unpaused_ms` when this node applied the removal, oldest first. Other nodes may serve the
-        #: key for a while after that. The entry's timestamp would be too early: the entry may commit much later.
-        #: A key is stored as its hash, because it may be long.
-        self._removed: OrderedDict[int, int] = OrderedDict()
-        #: Every missing key that is not in `_removed` counts as removed at this time.
-        self._all_removed_ms = node.unpaused_ms()
+        self.uses = Uses()
+        #: True if this node may read as a sharer.
+        self.is_sharing = False
+        self._sharers = Sharers()
+        #: The removed keys that other nodes may still serve, oldest first. A key is stored as its hash, because it
+        #: may be long.
+        self._removed: OrderedDict[int, Removal] = OrderedDict()
+        #: The assumed removal of every missing key that is not in `_removed`.
+        self._all_removed = Removal(node.unpaused_ms(), 0)
         count = metrics.cache_transitions_total
         #: `(old MESI state, new MESI state)` -> the metric that counts this transition.
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
         metrics.cache_lines.watch(self._lines_by_state)
         node.subscribe(TRANSITION_TOPIC, self.on_transitions)
-        # Without a local line, a read does not look at the state, but waits until the snapshot is installed.
-        node.subscribe(DROPPED_TOPIC, lambda _: self._held.clear())
+        node.subscribe(SHARING_TOPIC, self._on_sharers_changed)
+        node.subscribe(CURRENT_TOPIC, lambda _: self._update_sharing())
+        node.subscribe(DROPPED_TOPIC, self._on_dropped)
 
     @property
     def store(self) -> LineStore:
         """The state of this node's replica. Installing a snapshot replaces this object."""
         return self._node.machine.inner.store
+
+    def state_of(self, line: Line) -> State:
+        return self._sharers.directory_of(line).state_of(self.node_id)
 
     def may_serve(self, key: str) -> Line | None:
         """Returns the line of `key` if this node may serve it right now, otherwise None."""
@@ -67,13 +87,13 @@ class Coherence:
     def hit(self, key: str) -> LocalLine | None:
         """Works like `may_serve`, but returns the line together with its pre-encoded responses."""
         granted = self._held.find(key)
-        if granted is None:
+        if granted is None and (not self.is_sharing or (granted := self._grant_released(key)) is None):
             return None
         store = self._node.machine.inner.store
         line = store.line(key)
         if line is not granted.line or line is None:
             # Lines are immutable, so conditions 1 and 2 need a new check only if the line object was replaced.
-            if line is None or line.version != granted.version or line.directory.state_of(self.node_id) == I:
+            if line is None or line.version != granted.version or self.state_of(line) == I:
                 return None
             granted.line = line
             granted.get_answer = granted.read_answer = granted.redis_answer = b""
@@ -83,7 +103,39 @@ class Coherence:
         if key in store.unsettled or not self._node.may_serve_locally():
             return None
         self._held.touch(key)
+        if line.touched <= self.uses.horizons[line.category]:
+            self.uses.unreported[line.key] = line.touched
         return granted
+
+    def _grant_released(self, key: str) -> LocalLine | None:
+        line = self._node.machine.inner.store.line(key)
+        if line is None or line.version > self._node.released_index():
+            return None
+        self.grant_all((key,), line.version)
+        return self._held.find(key)
+
+    def read_shared(self, keys: Iterable[str]) -> tuple[dict[str, Line | None], int] | None:
+        """Reads keys as a sharer. Returns their lines, and the index that must be released before the response.
+        A missing key maps to None. Returns None if the read needs the leader."""
+        if not self.is_sharing:
+            return None
+        store, now_ms, index = self.store, self._node.cluster_time_ms(), 0
+        lines = {key: store.line(key) for key in keys}
+        for key, line in lines.items():
+            if line is None and not store.has(key):
+                index = max(index, self._last_removal(key).log_index)
+            elif line and store.is_live(line, now_ms) and self.state_of(line) != I and key not in store.unsettled:
+                index = max(index, line.version)
+            else:
+                return None
+        self.uses.record(lines.values())
+        return (lines, index) if self._node.may_serve_locally() else None
+
+    def is_local_miss(self, key: str) -> bool:
+        """Returns whether this node may report `key` as missing right now."""
+        if not self.is_sharing or self.store.has(key):
+            return False
+        return self._last_removal(key).log_index <= self._node.released_index() and self._node.may_serve_locally()
 
     def grant(self, key: str, version: int) -> None:
         """Lets this node serve `version` of `key`. Call this when the node's own write or fill has completed."""
@@ -114,10 +166,13 @@ class Coherence:
         known_since_ms = self._node.unpaused_ms() - self._node.removal_unknown_ms()
         for _ in range(min(FORGOTTEN_PER_CALL_MAX, len(self._removed))):
             oldest = next(iter(self._removed))
-            if self._removed[oldest] > known_since_ms:
+            if self._removed[oldest].applied_ms > known_since_ms:
                 break
             del self._removed[oldest]
-        return max(self._all_removed_ms, self._removed.get(hash(key), known_since_ms)) <= known_since_ms
+        return self._last_removal(key).applied_ms <= known_since_ms
+
+    def _last_removal(self, key: str) -> Removal:
+        return self._removed.get(hash(key), self._all_removed)
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """Updates the metrics, local lines and recent removals after this node has applied an entry."""
@@ -137,19 +192,44 @@ class Coherence:
             if not transition.version_after:
                 removed.append(hash(transition.key))
         if removed:
-            self._remember_removed(removed)
+            self._remember_removed(removed, Removal(self._node.unpaused_ms(), transitions[0].index))
 
-    def _remember_removed(self, hashes: list[int]) -> None:
-        removed, now_ms = self._removed, self._node.unpaused_ms()
+    def _remember_removed(self, hashes: list[int], removal: Removal) -> None:
+        removed = self._removed
         for each in hashes:
-            removed[each] = now_ms
+            removed[each] = removal
             removed.move_to_end(each)
             if len(removed) > REMOVED_MAX:
-                self._all_removed_ms = max(self._all_removed_ms, removed.popitem(last=False)[1])
+                self._all_removed = removed.popitem(last=False)[1]
+
+    def _on_sharers_changed(self, changes: SharingEvent) -> None:
+        self._update_sharing()
+        has_owned = False
+        for before, after, lines in changes:
+            state = before.state_of(self.node_id)
+            if (counter := self._counters.get((state, after.state_of(self.node_id)))) is not None:
+                counter.add(lines)
+                has_owned |= state != I
+        if has_owned:
+            # The encoded responses contain the states M and E.
+            self._held.forget_responses()
+
+    def _update_sharing(self) -> None:
+        if self._node.machine.has_state:
+            self._sharers = self.store.sharers
+            # Until it is current, a restarted node may lack entries that its previous process reported as applied.
+            self.is_sharing = self.node_id in self._sharers.nodes and self._node.is_current
+
+    def _on_dropped(self, _: None) -> None:
+        """Keeps reads from looking at the state. They wait until the snapshot is installed."""
+        self._held.clear()
+        self.is_sharing = False
 
     def on_restored(self) -> None:
         """Treats every missing key as just removed, because a snapshot does not show which keys were removed."""
-        self._all_removed_ms = self._node.unpaused_ms()
+        self._removed.clear()
+        self._all_removed = Removal(self._node.unpaused_ms(), self._node.applied_index())
+        self._update_sharing()
 
     def _lines_by_state(self) -> list[tuple[tuple[str], int]]:
         return [((state,), count) for state, count in self.store.count_by_state(self.node_id).items()]

@@ -20,11 +20,10 @@ from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.hooks import IsDone
 from mufakat_server.services.base.replicated.replica import Replica
 
-from ..replicated.conditional_writes import BARRIER_TOPIC, BarrierEvent
 from ..replicated.directory import M
 from ..replicated.expiry_and_invalidation import INVALIDATED_TOPIC
 from ..replicated.line import Invalidated, Transition
-from ..replicated.store import TRANSITION_TOPIC
+from ..replicated.store import BARRIER_TOPIC, TRANSITION_TOPIC, BarrierEvent
 
 #: The kinds of change to a line (`Transition.cause`) that make the holders' copies invalid.
 INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalidate"})

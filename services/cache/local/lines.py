@@ -1,7 +1,8 @@
 """Stores the cache lines (keys with their values) that this node may serve locally, limited by count and by bytes.
 
 As in a CPU cache, other nodes are not notified of an eviction. They assume that this node still has the line, so
-the next write of the key still waits for this node to invalidate it. The next read here goes through the Raft log.
+the next write of the key still waits for this node to invalidate it. The next read here goes through the Raft log,
+unless this node is a sharer.
 
 The table is not replicated, so each node may have its own limits and eviction policy:
 
@@ -81,6 +82,10 @@ class LocalLines:
         granted = self._granted.pop(key, None)
         if granted is not None:
             self.bytes -= granted.size
+
+    def forget_responses(self) -> None:
+        for granted in self._granted.values():
+            granted.line = None
 
     def clear(self) -> None:
         self._granted.clear()

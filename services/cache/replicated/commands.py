@@ -26,7 +26,7 @@ from .results import (
 )
 from .subscriptions import Subscription
 
-#: Maximum number of keys in one `FillMany`, `PutMany` or `ConditionalWrite`.
+#: Maximum number of keys in one `FillMany`, `MarkUsed`, `PutMany` or `ConditionalWrite`.
 KEYS_MAX = 1000
 
 #: Maximum time to live: one year.
@@ -295,6 +295,30 @@ class FillMany(Command[FillManyResult], frozen=True):
     DESCRIPTION = Description("cache.mget", "keys", _key)
     keys: tuple[str, ...]
     node: str
+
+
+class SetSharing(Command[CommandResult], frozen=True):
+    """Makes `node` a sharer, which holds every line, or withdraws it. Applying it twice is harmless."""
+
+    OP = "sharing"
+    DESCRIPTION = Description("cache.start_sharing", "node", public)
+    SINCE = 15
+    node: str
+    is_sharing: bool
+
+    @classmethod
+    def description_of(cls, fields: Packed) -> Description:
+        is_sharing = cls.field_in(fields, "is_sharing").scalar()
+        return cls.DESCRIPTION if is_sharing else Description("cache.stop_sharing", "node", public)
+
+
+class MarkUsed(Command[CommandResult], frozen=True):
+    """Makes the live lines of these keys the most recently used ones. Their holders do not change."""
+
+    OP = "used"
+    DESCRIPTION = Description("cache.mark_used", "keys", _key)
+    SINCE = 15
+    keys: tuple[str, ...]
 
 
 class Delete(Command[DeleteResult], frozen=True):

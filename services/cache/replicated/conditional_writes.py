@@ -38,7 +38,7 @@ from .expiry_and_invalidation import invalidate_key_tags
 from .line import Line, Removed, Written
 from .precomputed import Precomputed
 from .results import ConditionalWriteResult, WriteResult, WriteResultT, rejected
-from .store import LineStore
+from .store import BARRIER_TOPIC, BarrierEvent, LineStore
 from .subscriptions import MESSAGES_TOPIC
 from .tables.kept_replies import REPLIED_TOPIC, Replied, RepliedEvent
 from .tables.removals import TRANSIENT_TOPIC
@@ -47,10 +47,6 @@ from .tables.removals import TRANSIENT_TOPIC
 FAILED_TOPIC = "cache.commit_failed"
 #: `(log index, result)` of a conditional write that had no effect.
 FailedEvent = tuple[int, WriteResult]
-#: Event topic: a `BarrierEvent`.
-BARRIER_TOPIC = "cache.barrier"
-#: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
-BarrierEvent = tuple[int, tuple[str, ...]]
 
 #: The cost of a splice (an edit of a Redis collection): `SPLICE_WORK`, plus 1 per `ELEMENTS_PER_WORK` elements.
 SPLICE_WORK, ELEMENTS_PER_WORK = 1, 32
@@ -241,7 +237,7 @@ def _string_category(
 def await_holders(store: LineStore, context: ApplyContext) -> None:
     """Delays the responses from this entry on, until every node that may cache a line has applied it."""
     holders = {node for each in store.directories if each.lines for node, _ in each.holders}
-    event: BarrierEvent = context.index, tuple(sorted(holders))
+    event: BarrierEvent = context.index, tuple(sorted({*holders, *store.sharers.nodes}))
     context.events.append((BARRIER_TOPIC, event))
 
 

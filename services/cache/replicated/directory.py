@@ -91,7 +91,7 @@ def next_state(state: State, event: Event) -> State:
 class Directory:
     """A set of holders. `Directories` creates and interns all instances, so equal sets are the same object."""
 
-    __slots__ = ("_after_fill", "_after_write", "_registry", "_states", "holders", "lines")
+    __slots__ = ("_after_fill", "_after_write", "_registry", "_shared", "_states", "holders", "lines")
 
     def __init__(self, registry: "Directories", holders: Holders) -> None:
         self.holders = holders
@@ -101,6 +101,7 @@ class Directory:
         self._states = dict(holders)
         self._after_write: dict[str, Directory] = {}
         self._after_fill: dict[str, Directory] = {}
+        self._shared: dict[tuple[str, ...], Directory] = {}
 
     def __repr__(self) -> str:
         return f"Directory({', '.join(f'{node}:{state}' for node, state in self.holders)})"
@@ -119,6 +120,15 @@ class Directory:
         found = self._after_fill.get(node)
         if found is None:
             found = self._after_fill[node] = self._filled(node)
+        return found
+
+    def shared_with(self, sharers: tuple[str, ...]) -> "Directory":
+        """Returns the directory after a fill by each of `sharers`. A line without a holder gets none."""
+        found = self._shared.get(sharers)
+        if found is None:
+            nodes = {*self._states, *sharers}
+            is_unchanged = not self.holders or len(nodes) == len(self.holders)
+            found = self._shared[sharers] = self if is_unchanged else self._registry.of((node, S) for node in nodes)
         return found
 
     def _filled(self, node: str) -> "Directory":

@@ -1,7 +1,7 @@
 """Keeps the store within its limits: rejects the writes that `admission` does not allow, and evicts lines.
 
-Eviction removes the least recently used line. Only a write or a *fill* (a read through the Raft log) counts as use.
-A read that a node serves from its own memory does not. The policy decides which lines may go (`eviction_policies`).
+Eviction removes the least recently used line. A write or a *fill* (a read through the Raft log) is a use. The nodes
+report their other reads (`services.cache.local.uses`). The policy decides which lines may go (`eviction_policies`).
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
 (`services.base.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough
@@ -13,11 +13,12 @@ from collections.abc import Iterable, Sequence
 from math import inf
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
 
 from . import line_changes
 from .admission import Growth
-from .commands import STORING, SetEviction
+from .commands import STORING, MarkUsed, SetEviction
 from .eviction_policies import DEFAULT_POLICY, LOCK, PERMANENT_CATEGORIES, POLICIES
 from .limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES, TAG_OVERHEAD_BYTES
 from .line import Line, Written
@@ -28,6 +29,8 @@ from .store import LineStore
 EVICTED_PER_ENTRY_MAX = 1000
 #: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
+#: The store is nearly full if less than `limit // FREE_DIVISOR` of a limit is free.
+FREE_DIVISOR = 4
 
 #: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
 PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
@@ -138,12 +141,24 @@ def is_over(store: LineStore, spare_bytes: int = 0, spare_lines: int = 0) -> boo
     return exceeds and store.lines.count_evictable(store.policy) > 1
 
 
+def is_nearly_full(store: LineStore) -> bool:
+    limit = store.in_force
+    return is_over(store, -(limit["bytes_max"] // FREE_DIVISOR), -(limit["lines_max"] // FREE_DIVISOR))
+
+
 def _is_eviction_behind(store: LineStore) -> bool:
     """Returns whether the store is so overfull that writes must be rejected. Call this only if `is_spent`."""
     # With unlimited line changes (before log version 8), eviction keeps up with the line count, so it gets no
     # margin.
     spare_lines = 0 if store.line_changes_left == inf else store.in_force["lines_max"] // OVERSHOOT_DIVISOR
     return is_over(store, store.in_force["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
+
+
+def mark_used(store: LineStore, context: ApplyContext, command: MarkUsed) -> CommandResult:
+    context.spend(len(command.keys))
+    for line in filter(None, map(store.line, sorted(set(command.keys)))):
+        line_changes.touch(store, context, line, None)
+    return {"ok": True}
 
 
 def set_eviction(store: LineStore, context: ApplyContext, command: SetEviction) -> SetEvictionResult:

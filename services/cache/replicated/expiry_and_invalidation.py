@@ -158,7 +158,7 @@ def _invalidate_lines(store: LineStore, context: ApplyContext, tags: list[str], 
         inspected += len(keys)
         holders = all_holders
         if inspected <= COUNTED_MAX:
-            holders = _holders(line.directory for line in map(store.row, keys) if line is not None)
+            holders = _holders(map(store.sharers.directory_of, filter(None, map(store.row, keys))))
         store.tags.invalidate(tag, context.index)
         # The event makes the leader delay the response while a node may still serve a line with this tag.
         context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))

@@ -1,4 +1,4 @@
-"""Applies the reads that go through the log, and the commands for fill leases.
+"""Applies the reads that go through the log, and the commands for sharers and fill leases.
 
 A *fill* reads a key and makes the reading node a holder of its line. A *fill lease* is one caller's right to compute
 the value of a missing key.
@@ -11,11 +11,16 @@ from mufakat_server.services.base.replicated.command import CommandResult
 from mufakat_server.services.base.replicated.versions import POLICIES_SINCE
 
 from . import line_changes
-from .commands import Barrier, Fill, FillMany, RenewLeases, ReturnLeases
+from .commands import Barrier, Fill, FillMany, RenewLeases, ReturnLeases, SetSharing
 from .conditional_writes import await_holders
-from .directory import I
+from .directory import Directory, I
 from .results import BarrierResult, FillManyResult, FillResult, ReadResult
-from .store import LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC, LineStore
+from .store import BARRIER_TOPIC, LEASE_GRANTED_TOPIC, LEASE_RENEWED_TOPIC, LineStore
+
+#: Event topic: a `SharingEvent`. The sharers have changed.
+SHARING_TOPIC = "cache.sharing"
+#: `(directory before, directory after, number of lines)`. These changes of lines have no `Transition`.
+SharingEvent = list[tuple[Directory, Directory, int]]
 
 
 def fill(store: LineStore, context: ApplyContext, command: Fill) -> FillResult:
@@ -37,8 +42,27 @@ def _filled(store: LineStore, context: ApplyContext, key: str, node: str) -> Rea
     if line is None:
         return {"hit": False, "val": None, "state": I}
     line = line_changes.touch(store, context, line, node)
-    state = line.directory.state_of(node)
+    state = line.stored_directory.state_of(node)
     return {"hit": True, "val": line.value, "state": state, "version": line.version, "source": "fill"}
+
+
+def set_sharing(store: LineStore, context: ApplyContext, command: SetSharing) -> CommandResult:
+    node = command.node
+    if command.is_sharing == (node in store.sharers.nodes):
+        return {"ok": True}
+    changes: SharingEvent = []
+    if command.is_sharing:
+        store.sharers = store.sharers.with_node(node, context.index)
+        for before in [each for each in store.directories if each.lines]:
+            if (after := before.shared_with((node,))) is not before:
+                changes.append((before, after, before.lines))
+                after.lines, before.lines = after.lines + before.lines, 0
+    else:
+        store.sharers = store.sharers.without_node(node)
+        # New keys no longer wait for the node, but it reports them as missing until it has applied this entry.
+        context.events.append((BARRIER_TOPIC, (context.index, (node,))))
+    context.events.append((SHARING_TOPIC, changes))
+    return {"ok": True}
 
 
 def _lease(store: LineStore, context: ApplyContext, command: Fill, absent: FillResult) -> FillResult:

@@ -18,8 +18,7 @@ ELEMENT_OVERHEAD_BYTES = 12
 LIMITS = (
     Limit(
         "lines_max", 1_000_000, 1, 100_000_000,
-        "Cache lines. Adding more evicts the least recently used line that the policy allows. Local hits do not "
-        "count as use.", "evicts",
+        "Cache lines. Adding more evicts the least recently used line that the policy allows.", "evicts",
     ),
     Limit(
         "bytes_max", 256 << 20, 1 << 20, 1 << 40,

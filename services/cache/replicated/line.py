@@ -22,7 +22,7 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     value: bytes | Collection
     #: Log index of the last write.
     version: int
-    #: Log index of the last write or fill. (A fill is a log entry by which a node reads the line to cache it.)
+    #: Log index of the last write, `MarkUsed` or fill. (A fill is a log entry by which a node reads the line.)
     #: Eviction starts with the lowest `touched`.
     touched: int
     #: Time at which the line expires, in milliseconds, or None. For a lock, this is cluster time. For other lines, it
@@ -30,7 +30,8 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     expires_at: int | None
     #: The line's bucket in `Deadlines`, in cluster time plus outages. None for a lock that has outlived its bucket.
     sweep_at: int | None
-    directory: Directory
+    #: The holders as of `touched`. `Sharers.directory_of` returns the current ones.
+    stored_directory: Directory
     tags: tuple[str, ...] = ()
     #: The expiry as Unix time in milliseconds, if a Redis client has set it. It is used only for replies.
     expiry_date_ms: int | None = None

@@ -13,7 +13,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.versions import REMOVALS_SINCE
 
 from .line import Line, Transition, Written
-from .store import LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, TRANSITION_TOPIC, LineStore
+from .store import BARRIER_TOPIC, LEASE_ENDED_TOPIC, LEASE_EXPIRED_TOPIC, TRANSITION_TOPIC, LineStore
 from .tables.deadlines import sweep_time_ms
 
 #: Work budget of one entry, in *line changes* of about 4 us each. Sweeping stops after `SWEEP_LINE_CHANGES_MAX`, and
@@ -38,11 +38,14 @@ def live(store: LineStore, context: ApplyContext, key: str) -> Line | None:
 
 
 def write(store: LineStore, context: ApplyContext, written: Iterable[Written], node: str | None) -> None:
-    """Stores these lines, and gives `node` the MESI state M (modified) of each. With None, they have no holder."""
+    """Stores these lines, and gives `node` the MESI state M (modified) of each. With None, they have no holder.
+    The sharers then fill each line that has a holder."""
     lines, index, time_ms = store.lines, context.index, context.time_ms
     # A write makes `node` the only holder, whatever the holders were.
     after = store.directories.empty if node is None else store.directories.empty.after_write(node)
-    transitions = []
+    sharers, length_before = store.sharers, lines.length
+    shared = after.shared_with(sharers.nodes) if sharers.nodes else after
+    transitions, fills = [], []
     for new in written:
         key, tags, expires_at, sweep_at = new.key, new.tags, new.expires_at, None
         old = lines.parts[hash(key) & PART_MASK].get(key) or lines.pinned.get(key)
@@ -52,7 +55,7 @@ def write(store: LineStore, context: ApplyContext, written: Iterable[Written], n
             store.by_checksum.add(key)
             store.net_added += 1
         else:
-            before, version_before = old.directory, old.version
+            before, version_before = sharers.directory_of(old), old.version
             before.lines -= 1
             if old.expires_at is not None or old.tags:
                 _unindex(store, old)
@@ -64,25 +67,32 @@ def write(store: LineStore, context: ApplyContext, written: Iterable[Written], n
             tags = store.tags.add(index, key, tags)
             _spend_on_tags(store, context, tags)
         line = Line(
-            key, new.value, index, index, expires_at, sweep_at, after, tags, new.date_ms, new.is_lock,
+            key, new.value, index, index, expires_at, sweep_at, shared, tags, new.date_ms, new.is_lock,
             new.category,
         )  # fmt: skip
         lines.put(line, old)
-        after.lines += 1
+        shared.lines += 1
         transitions.append(Transition(key, "write", version_before, index, before, after, index, time_ms))
+        if shared is not after:
+            fills.append(Transition(key, "fill", index, index, after, shared, index, time_ms))
         if key in store.fill_leases.by_key:
             _emit(store, context, transitions)
             transitions = []
             end_lease(store, context, key)
     if transitions:
         _emit(store, context, transitions)
+    if fills:
+        context.events.append((TRANSITION_TOPIC, fills))
+    if sharers.nodes and lines.length > length_before:
+        # A sharer reports a new key as missing until it has applied this entry.
+        context.events.append((BARRIER_TOPIC, (index, sharers.nodes)))
 
 
-def touch(store: LineStore, context: ApplyContext, line: Line, node: str) -> Line:
-    """Records that `node` has read the line through the log and is now a holder. Returns the updated line."""
-    recent, key, version, before = line, line.key, line.version, line.directory
-    after = before.after_fill(node)
-    line = replace(line, touched=context.index, directory=after)
+def touch(store: LineStore, context: ApplyContext, line: Line, node: str | None) -> Line:
+    """Makes the line the most recently used one, and `node` a holder unless it is None. Returns the updated line."""
+    recent, key, version, before = line, line.key, line.version, store.sharers.directory_of(line)
+    after = before if node is None else before.after_fill(node)
+    line = replace(line, touched=context.index, stored_directory=after)
     store.lines.put(line, recent)
     if after is not before:
         before.lines -= 1
@@ -95,7 +105,7 @@ def touch(store: LineStore, context: ApplyContext, line: Line, node: str) -> Lin
 
 def drop(store: LineStore, context: ApplyContext, line: Line, cause: str) -> None:
     """Removes the line from the store. Its MESI state becomes I (invalid) at every node."""
-    key, before, after = line.key, line.directory, store.directories.empty
+    key, before, after = line.key, store.sharers.directory_of(line), store.directories.empty
     store.keys.remove(key)
     store.by_checksum.remove(key)
     store.lines.remove(line)

@@ -6,6 +6,7 @@ A snapshot has these rows:
     ["clocks", outages_ms, offsets]                             see `SetClocks`
     ["eviction", policy or None, spared_from, lowest]           see `LineStore` and `Admission`
     ["key_events", flags]                                       see `SetKeyEvents`
+    ["sharers", node, ...]                                      see `SetSharing`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
     ["commit", ...], ["removals", ...], ["script", ...]         see `SenderResults`, `Removals`, `Scripts`
     ["subscriptions", ...], ["piece", ...]                      see `Subscriptions`, `Uploads`
@@ -38,6 +39,7 @@ from .collection import Collection
 from .directory import Directories, Directory
 from .eviction_policies import PINNED, basic_category
 from .line import Line
+from .sharers import Sharers
 
 #: A "lines" row ends when its lines have this many `counted_bytes`. The number decides the bytes of a snapshot, which
 #: must be equal on all replicas. So changing it needs a new log version.
@@ -47,7 +49,8 @@ ROW_BYTES = 80 << 10
 class LineEncoder:
     """`directories` lists the directories that the lines use, in a fixed order."""
 
-    def __init__(self, directories: list[Directory]) -> None:
+    def __init__(self, directories: list[Directory], sharers: Sharers) -> None:
+        self._directory_of = sharers.directory_of
         self._number_of = {directory: number for number, directory in enumerate(directories)}
 
     def directory_rows(self) -> Iterator[list[Any]]:
@@ -61,7 +64,7 @@ class LineEncoder:
             times = (line.version, line.touched, line.expires_at, line.sweep_at)
             if isinstance(value, Collection):
                 yield from (["elements", *page] for page in value.rows())
-            table, number = "pinned" if is_pinned else "line", self._number_of[line.directory]
+            table, number = "pinned" if is_pinned else "line", self._number_of[self._directory_of(line)]
             row = [table, line.key, value if isinstance(value, bytes) else value.kind, *times, number, *line.tags]
             is_like_lock = is_pinned and line.expires_at is not None and isinstance(value, bytes)
             is_plain = line.expiry_date_ms is None and line.is_lock == is_like_lock
@@ -81,8 +84,8 @@ class LineEncoder:
 
     def _columns(self, lines: list[Line]) -> list[Any]:
         # The first columns are the first fields of `Line`. A line that is not pinned is never a lock.
-        *plain, directories, tags, dates, _, categories = zip(*map(astuple, lines), strict=True)
-        numbers = [self._number_of[directory] for directory in directories]
+        *plain, _, tags, dates, _, categories = zip(*map(astuple, lines), strict=True)
+        numbers = [self._number_of[directory] for directory in map(self._directory_of, lines)]
         return ["lines", categories[0], *plain, numbers, tags if any(tags) else None, dates]
 
 

@@ -16,6 +16,7 @@ from .eviction_policies import CATEGORIES, PINNED, POLICIES
 from .large_commit_state import LargeCommitState, Progress
 from .line import Line
 from .line_rows import LineDecoder, LineEncoder
+from .sharers import Sharers
 from .store import LineStore
 from .tables.lru_order import RECENCY
 
@@ -27,7 +28,7 @@ _WRITE_ORDER = attrgetter("version", "key")
 
 def snapshot(store: LineStore, version: int) -> Iterator[list[Any]]:
     """Copies the references to all lines now, and returns an iterator that encodes them row by row."""
-    encoder = LineEncoder(sorted((d for d in store.directories if d.lines), key=lambda d: d.holders))
+    encoder = LineEncoder(sorted((d for d in store.directories if d.lines), key=lambda d: d.holders), store.sharers)
     if version >= COLUMNS_SINCE:
         lines = encoder.column_rows(store.lines.unpinned_orders())
     else:
@@ -41,6 +42,8 @@ def snapshot(store: LineStore, version: int) -> Iterator[list[Any]]:
         head.append(["eviction", name, store.spared_from, dict(store.admission.lowest)])
     if store.key_events:
         head.append(["key_events", store.key_events])
+    if store.sharers.nodes:
+        head.append(["sharers", *store.sharers.nodes])
     head += [["dead", tag, index] for tag, index in store.tags.dead()]
     kept = chain(
         store.sender_results.rows(), store.removals.rows(), store.scripts.rows(), store.fill_leases.rows()
@@ -65,7 +68,7 @@ def restore(store: LineStore, records: Iterable[list[Any]]) -> None:
     by_sweep_time: defaultdict[int, list[Line]] = defaultdict(list)
     for line in store.lines.restore(_in_lru_order(store, _without_head(store, records, dead))):
         keys.append(line.key)
-        line.directory.lines += 1
+        line.stored_directory.lines += 1
         if line.sweep_at is not None:
             by_sweep_time[line.sweep_at].append(line)
         elif line.expires_at is not None:
@@ -127,6 +130,8 @@ def _without_head(store: LineStore, records: Iterator[list[Any]], dead: list[tup
                 store.policy, store.is_policy_set = POLICIES[name], True
         elif record[0] == "key_events":
             store.key_events = record[1]
+        elif record[0] == "sharers":
+            store.sharers = Sharers(tuple(record[1:]))
         elif record[0] == "clocks":
             store.outages_ms, store.offsets = record[1], {node: Offsets(*each) for node, *each in record[2]}
         elif record[0] == "script":

@@ -24,6 +24,7 @@ from .large_commit_state import LargeCommitState
 from .limits import LIMITS, TAG_OVERHEAD_BYTES
 from .line import Line, Statistics
 from .precomputed import Precomputed
+from .sharers import Sharers
 from .subscriptions import Subscriptions
 from .tables.checksum_order import ChecksumOrder
 from .tables.deadlines import Deadlines
@@ -38,6 +39,11 @@ from .uploads import Uploads
 
 #: Event topic: a list of consecutive `Transition`s.
 TRANSITION_TOPIC = "cache.line"
+
+#: Event topic: a `BarrierEvent`.
+BARRIER_TOPIC = "cache.barrier"
+#: `(index, nodes that may have cached lines)`. The response to this entry must wait for these nodes.
+BarrierEvent = tuple[int, tuple[str, ...]]
 
 #: Event topic: a key whose fill lease (a caller's right to compute the missing value) has ended, for any reason.
 LEASE_ENDED_TOPIC = "cache.lease"
@@ -86,6 +92,7 @@ class LineStore:
         #: evicted.
         self.is_spent, self.net_added = False, 0
         self.directories = Directories()
+        self.sharers = Sharers()
         self.deadlines = Deadlines()
         #: `(expires_at, key)` of the locks whose bucket in `deadlines` came due early, because of an outage.
         self.late_locks: SortedSet[tuple[int, str]] = SortedSet()

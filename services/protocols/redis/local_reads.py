@@ -9,6 +9,7 @@ from mufakat_server.raft.requests.deadlines import ENDLESS
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.versions import ORDERED_SINCE
 from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, read_rows, wait_released
 
 from .staging.call import RedisCall
@@ -84,6 +85,7 @@ class LocalReads:
         batch = Batch(staged)
         if batch.add(Job(request)) is not Verdict.RAN or staged.changes or staged.messages or staged.loaded:
             return None
+        self._context.parts[Coherence].uses.record(map(store.row, staged.versions))
         await wait_released(self._call, self._node.applied_index())
         if on_done is not None:
             on_done(staged.versions, frozenset(), 0)

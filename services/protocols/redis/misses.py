@@ -10,6 +10,7 @@ from typing import Any
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.sharing import Sharing
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.request_limits import limits_of
 
@@ -53,6 +54,7 @@ class Misses:
         except Exception as error:
             _fail(reads, error)
             return
+        self._context.parts[Sharing].count_remote_reads(sum(absent))
         self._context.metrics.served.cache_reads += sum(absent)
         self._context.metrics.cache_miss_total.add(sum(absent))
         for (_, answered), is_absent in zip(reads, absent, strict=True):

@@ -26,7 +26,8 @@ def test_lines_without_a_holder_and_in_state_e_are_restored():
 
     lines = map(log.restored().machine.inner.store.line, ("unread", "read"))
 
-    assert [(line.value, line.directory.holders) for line in lines] == [(b"2", ()), (b"3", (("node2", "E"),))]
+    found = [(line.value, line.stored_directory.holders) for line in lines]
+    assert found == [(b"2", ()), (b"3", (("node2", "E"),))]
 
 
 if __name__ == "__main__":

@@ -251,12 +251,12 @@ def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str
     machine = log.machine
     count_by_state = {node: dict.fromkeys("MESI", 0) for node in NODES}
     for line in lines_of(machine):
-        states = [state for _, state in line.directory.holders]
+        states = [state for _, state in line.stored_directory.holders]
         assert states in ([], ["M"], ["E"]) or (set(states) == {"S"} and len(states) > 1)
         assert line.version == last_write[line.key]
         assert line.touched >= line.version
         for node in NODES:
-            count_by_state[node][line.directory.state_of(node)] += 1
+            count_by_state[node][line.stored_directory.state_of(node)] += 1
     assert {node: machine.store.count_by_state(node) for node in NODES} == count_by_state
     carried = {(tag, line.version) for line in lines_of(machine) for tag in line.tags}
     tags = {tag for tag, version in carried if invalidated.get(tag, 0) < version}
@@ -316,7 +316,7 @@ def walk(chance: Random, met: set[str]) -> None:
         assert answer == expected
         seen = {key: log.machine.store.line(key) for key in KEYS if log.machine.store.line(key)}
         assert {k: (r.value, r.version, r.expires_at, r.tags, r.holders) for k, r in twin.lines.items()} == {
-            k: (r.value, r.version, r.expires_at, r.tags, dict(r.directory.holders)) for k, r in seen.items()
+            k: (r.value, r.version, r.expires_at, r.tags, dict(r.stored_directory.holders)) for k, r in seen.items()
         }
         pinned = set(seen) & set(log.machine.store.pinned)
         assert {key for key, row in twin.lines.items() if row.is_pinned} == pinned

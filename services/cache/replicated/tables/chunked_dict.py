@@ -8,7 +8,7 @@ log indexes. To remove a key, the caller passes the log index at which the key w
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
@@ -91,6 +91,14 @@ class ChunkedDict(Generic[Value]):
             # Remove the empty first chunk. The next chunk takes over its range, and so starts at log index 0.
             del self._chunks[0], self._starts[1]
         return next(iter(self._chunks[0].values()))
+
+    def from_end(self, skipped: int) -> Value | None:
+        """Returns the newest value before the `skipped` newest ones, or None if there are too few values."""
+        for chunk in reversed(self._chunks):
+            if skipped < len(chunk):
+                return next(islice(reversed(chunk.values()), skipped, None))
+            skipped -= len(chunk)
+        return None
 
     def pop_last(self) -> str:
         """Removes and returns the newest key. The collection must not be empty."""

@@ -21,6 +21,8 @@ from .expiry_counts import ExpiringLines
 from .field_deadlines import FieldDeadlines
 
 RECENCY = attrgetter("touched", "key")
+#: At most `1 / NEWEST_DIVISOR` of the lines of a tier were used after its horizon.
+NEWEST_DIVISOR = 4
 
 
 class RecentLines:
@@ -115,6 +117,22 @@ class RecentLines:
 
     def count_evictable(self, policy: Policy) -> int:
         return self.length - sum(compress(self.usage.lines, policy.protects))
+
+    def count_next_tier(self, policy: Policy) -> int:
+        """Returns the number of lines in the policy's first tier that has one, or 0."""
+        return next(filter(None, [sum([self.usage.lines[each] for each in tier]) for tier in policy.tiers]), 0)
+
+    def horizons(self, policy: Policy) -> list[int]:
+        """Returns a log index for each category. The lines that were used after it are far from their eviction."""
+        horizons = [0] * len(CATEGORIES)
+        for tier in policy.tiers:
+            if orders := [self._orders[category] for category in tier if self._orders[category].length]:
+                # Merging the orders would take too long, so each gets an equal part of the newest lines.
+                newest = sum([order.length for order in orders]) // (NEWEST_DIVISOR * len(orders))
+                horizon = max([line.touched for order in orders if (line := order.from_end(newest))])
+                for category in tier:
+                    horizons[category] = horizon
+        return horizons
 
     def next_to_evict(self, policy: Policy, spared_from: int) -> Line:
         """Returns the oldest line of the policy's first tier that has one. Such a line must exist. If `spared_from`

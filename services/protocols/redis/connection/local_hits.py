@@ -9,6 +9,7 @@ from mufakat_server.services.base.node.slow_commands import SlowCommands
 from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine
+from mufakat_server.services.cache.request_limits import limits_of
 
 from ..monitoring.command_metrics import CommandCounts
 from ..resp.replies import PIECE_BYTES, encode, encode_in_pieces, encode_short
@@ -66,8 +67,8 @@ class LocalHits:
     """Builds the replies to the local hits of one connection. They require `Session.can_read_directly`."""
 
     __slots__ = (
-        "_call", "_counts", "_flow", "_get_buckets", "_hit", "_hits", "_monitors", "_served", "_session", "_slow",
-        "_turn", "_usage", "_view",
+        "_call", "_coherence", "_counts", "_flow", "_get_buckets", "_hits", "_monitors", "_served", "_session",
+        "_slow", "_turn", "_usage", "_view",
     )  # fmt: skip
 
     def __init__(self, session: Session, usage: Usage, flow: FlowControl, turn: Turn) -> None:
@@ -76,8 +77,7 @@ class LocalHits:
         self._flow = flow
         self._turn = turn
         self._call, context = session.call, session.call.context
-        coherence = context.parts[Coherence]
-        self._hit = coherence.hit
+        self._coherence = context.parts[Coherence]
         self._view = context.parts[Views].cached_key
         self._hits = context.metrics.cache_hit_total.labels()
         self._served = context.metrics.served
@@ -87,15 +87,15 @@ class LocalHits:
         self._monitors = session.monitors
 
     def reply_to(self, read: Read) -> bytes | None:
-        """Returns the encoded reply. Returns None unless the read is a local hit with a short reply."""
+        """Returns the encoded reply. Returns None if the read must wait or has a long reply."""
         if self._monitors or self._slow.includes_hits or self._session.dropped_replies:
             # The command then runs in a task, which shows it, measures its duration or drops its reply.
             return None
         if self._call.is_limited and not read.words[1].startswith(self._call.key_prefixes):
             return None
-        held = self._hit(read.name)
+        held = self._coherence.hit(read.name)
         if held is None:
-            return None
+            return self._reply_to_miss(read) if self._coherence.is_sharing else None
         if read.command.name != "get":
             reply = self._run_read(read, held, self._session.protocol)
         elif reply := held.redis_answer or self._encode_string(held):
@@ -107,6 +107,18 @@ class LocalHits:
             self._usage.requests += 1
             self._session.last_command = read.command.name
         return reply
+
+    def _reply_to_miss(self, read: Read) -> bytes | None:
+        context = self._call.context
+        is_valid_get = read.command.name == "get" and len(read.words[1]) <= limits_of(context).key_bytes
+        if not is_valid_get or not self._coherence.is_local_miss(read.name):
+            return None
+        self._get_buckets[0] += 1
+        self._served.cache_reads += 1
+        context.metrics.cache_miss_total.add()
+        self._usage.requests += 1
+        self._session.last_command = read.command.name
+        return encode(None, self._session.protocol)
 
     def _run_read(self, read: Read, held: LocalLine, protocol: int) -> bytes | None:
         assert read.command.on_staged is not None and held.line is not None, "a hit is a read of a checked line"

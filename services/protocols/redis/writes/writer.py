@@ -24,6 +24,7 @@ from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.envelope import append_encoded, encode_command
 from mufakat_server.services.base.replicated.versions import ONE_WRITER_SINCE
+from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import Edit, SettleLarge
 from mufakat_server.services.cache.replicated.results import WriteResult
@@ -189,6 +190,9 @@ class Writer:
                 origin.ready.extendleft(reversed(batch.jobs))
                 raise
             self._unapplied.add(Appended(index, origin, batch), edits)
+            if only_read := staged.versions.keys() - staged.changes.keys():
+                coherence = self._context.parts[Coherence]
+                coherence.uses.record(map(coherence.store.row, sorted(only_read)))
             if staged.steps > HEAVY_STEPS:
                 self._log.announce_commit()
             origin.singles = max(0, origin.singles - 1)

@@ -134,7 +134,7 @@ async def test_the_node_that_received_a_write_gets_the_line_in_state_m(redis, cl
     await asyncio.gather(client("SET", "a", 1), other("SET", "b", 2))
     before = redis.cluster.log.index
 
-    assert [redis.cluster.machine.store.line(key).directory.holders for key in "ab"] == [
+    assert [redis.cluster.machine.store.line(key).stored_directory.holders for key in "ab"] == [
         (("node1", "M"),), (("node2", "M"),),
     ]  # fmt: skip
     assert (await other("GET", "b"), redis.cluster.log.index) == (b"2", before)
