@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -36,7 +35,7 @@ func (c etcdClient) prepare(job job, user int) (operation, error) {
 		return withTimeout(func(ctx context.Context, number int) error {
 			found, err := c.Get(ctx, job.key(user, number))
 			if err == nil && found.Count != 1 {
-				return errors.New("the key is missing")
+				return errMissing
 			}
 			return err
 		}), nil

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -9,6 +10,9 @@ import (
 
 // A user waits this long after a failure, so that a broken connection does not keep a processor busy.
 const pauseAfterFailure = 50 * time.Millisecond
+
+// An operation returns errFinished if no work is left. The measurement ends early when all users have finished.
+var errFinished = errors.New("no work is left")
 
 type plan struct {
 	warmUp, duration time.Duration
@@ -33,9 +37,10 @@ type tally struct {
 	// The operations that ended during the measurement.
 	completed int
 	// The operations that ended after the warm-up, however late. A stall at the end must not be lost.
-	latencies []time.Duration
-	failures  int
-	lastError error
+	latencies  []time.Duration
+	failures   int
+	lastError  error
+	isFinished bool
 }
 
 // measure runs the users, and calls onMeasuring at the end of the warm-up.
@@ -66,6 +71,9 @@ func measure(users []operation, plan plan, onMeasuring func()) result {
 	time.Sleep(time.Until(start))
 	onMeasuring()
 	running.Wait()
+	if slices.ContainsFunc(tallies, func(each tally) bool { return each.isFinished }) {
+		return summarize(tallies, min(time.Since(start), plan.duration))
+	}
 	return summarize(tallies, plan.duration)
 }
 
@@ -76,6 +84,10 @@ func repeat(do operation, nextStart func() time.Time, start, end time.Time) (see
 			return seen
 		}
 		err := do(number)
+		if err == errFinished {
+			seen.isFinished = true
+			return seen
+		}
 		now := time.Now()
 		if err != nil {
 			seen.failures++

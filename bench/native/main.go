@@ -25,6 +25,11 @@ const (
 	contendedLock = "contended lock"
 	send          = "send"
 	queueCycle    = "queue cycle"
+
+	firstRead      = "shared, first read"
+	fewWrites      = "shared, 5 % writes"
+	halfWrites     = "shared, 50 % writes"
+	redisFewWrites = "shared, 5 % writes, Redis port"
 )
 
 const (
@@ -33,6 +38,8 @@ const (
 	// An operation fails after this time.
 	timeout = 30 * time.Second
 )
+
+var errMissing = errors.New("the key is missing")
 
 // An operation is one unit of work. Its argument counts the user's earlier operations.
 type operation func(number int) error
@@ -49,10 +56,16 @@ type job struct {
 	value string
 	// The prefix of all names. It keeps a run away from the data of earlier runs.
 	run string
+	// If true, the argument of an operation is the number of a shared key. Each run overwrites the same shared keys, so
+	// repeated runs do not fill the cache.
+	isShared bool
 }
 
-// key returns one of a user's keys. Each user writes its own keys, and all users read those of user 0.
+// key returns the key of an operation. Without shared keys, each user writes its own, and all read those of user 0.
 func (j job) key(user, number int) string {
+	if j.isShared {
+		return fmt.Sprintf("shared-%d", number)
+	}
 	if j.work == read {
 		user = 0
 	}
@@ -74,6 +87,7 @@ var dialers = map[string]func(address string) (connection, error){
 	"mufakat": dialMufakat,
 	"etcd":    dialEtcd,
 	"nats":    dialNATS,
+	"redis":   dialRedis,
 }
 
 // prepareUsers spreads the users over the nodes. A single user asks the nodes in turn, because its result would
@@ -121,7 +135,7 @@ func forAllKeys(connection connection, job job) error {
 }
 
 func run() error {
-	system := flag.String("system", "mufakat", "mufakat, etcd or nats")
+	system := flag.String("system", "mufakat", "mufakat, etcd, nats or redis")
 	work := flag.String("work", write, "the operation")
 	count := flag.Int("users", 1, "the number of concurrent operations")
 	valueBytes := flag.Int("bytes", 100, "the size of a value or message")
@@ -149,9 +163,18 @@ func run() error {
 			return err
 		}
 	}
-	users, err := prepareUsers(connections, job, *count)
+	prepare := prepareUsers
+	if _, isShared := writePercents[job.work]; isShared {
+		prepare = prepareShared
+	}
+	users, err := prepare(connections, job, *count)
 	if err != nil {
 		return err
+	}
+	if job.work == firstRead {
+		// A warm-up would use up the unread keys, so the nodes are idle instead.
+		time.Sleep(plan.warmUp)
+		plan.warmUp = 0
 	}
 	return json.NewEncoder(os.Stdout).Encode(measure(users, plan, func() { fmt.Println("measuring") }))
 }

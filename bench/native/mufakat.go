@@ -140,7 +140,13 @@ func (s *stream) prepare(job job, user int) (operation, error) {
 			return s.do("cache.put", `{"key":"%s","val":"%s"}`, job.key(user, number), job.value)
 		}, nil
 	case read:
-		return func(number int) error { return s.do("cache.get", `{"key":"%s"}`, job.key(user, number)) }, nil
+		return func(number int) error {
+			found, err := s.call("cache.get", `{"key":"%s"}`, job.key(user, number))
+			if found.status == 200 && !found.body.Hit {
+				return errMissing
+			}
+			return err
+		}, nil
 	case lockCycle, contendedLock:
 		holder := fmt.Sprintf(`"key":"%s","client_id":"user%d"`, job.lock(user), user)
 		return func(int) error {
