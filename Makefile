@@ -222,14 +222,15 @@ soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECOND
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
-bench: $(DEV)  ## measure the main figures of the docs (about 45 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
+bench: $(DEV)  ## measure the main figures of the docs (about 50 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
 
 bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload STREAM=1
 	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)") $(if $(STREAM),--stream)
 
-bench-peers: $(DEV)  ## compare with etcd and NATS (about eight minutes, needs Go): ONLY=etcd|NATS|Redis|RabbitMQ SECONDS=per run
-	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
+bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|RabbitMQ ROWS=text RUNS=n SECONDS=n CHECKOUT=path
+	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
+		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
 bench-busy: $(DEV)  ## compare with etcd on a busy host (about 14 minutes): ONLY=pauses|loops|idle|killed|frozen RUNS=n
 	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))

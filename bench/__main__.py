@@ -1,4 +1,4 @@
-"""Measures the main figures of the docs. It takes about 45 minutes on two processors, which must have no other work.
+"""Measures the main figures of the docs. It takes about 50 minutes on two processors, which must have no other work.
 
     python -m bench [--only dataset] [--seconds 1] [--rounds 5] [--quick]     (`make bench`)
 

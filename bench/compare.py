@@ -53,7 +53,7 @@ def is_worse(costs: Sequence[float]) -> bool:
 def compare(base: Path, cases: Sequence[Case], rounds: int, seconds: float) -> int:
     """Prints the comparison. Returns the exit status, which is 1 if there is a regression."""
     is_any_worse, medians = False, []
-    print(f"{'':14} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
+    print(f"{'':19} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
     for case in cases:
         with Mufakat(base).running(3) as others, Mufakat().running(3) as ours:
             pairs = run(alternate((Mufakat(), ours), (Mufakat(), others), case, rounds, seconds))
@@ -63,7 +63,7 @@ def compare(base: Path, cases: Sequence[Case], rounds: int, seconds: float) -> i
         costs = [our.processor_us / other.processor_us for our, other in pairs]
         is_any_worse |= is_worse(costs) or is_worse([1 / each for each in rates])
         medians.append(statistics.median(rates))
-        load = f"{case.work:14} {case.users:5}"
+        load = f"{case.work:19} {case.users:5}"
         print(f"{load} {rate:10,.0f}   {shown(rates):22} {shown(times):22} {shown(costs)}", flush=True)
     print("* statistically significant")
     print(f"The mean of the rates is {statistics.mean(medians):.2f}, and the lowest is {min(medians):.2f}.")

@@ -10,7 +10,7 @@ from bench import native
 from bench.cpu_time import listeners, seconds_used
 from bench.results import Point
 from bench.scenarios import OURS, Case
-from bench.systems import KEYS, READ, WRITE, Adapter, System
+from bench.systems import KEYS, READ, REDIS_FEW_WRITES, WRITE, Adapter, System
 from bench.systems.mufakat import leader_first, snapshot_index
 from bench.users import Address, Refused, connected, do_work
 from mufakat_server.raft.requests.flow_control import ACTIVITY_SECONDS
@@ -63,7 +63,8 @@ def measure_native(addresses: Sequence[Address], case: Case, seconds: float) -> 
 
     def observe() -> None:
         used.append(seconds_used(processes))
-        if case.system == OURS:
+        # A Redis port does not serve the status.
+        if case.system == OURS and case.work != REDIS_FEW_WRITES:
             snapshots.add(snapshot_index(addresses[0], case.work))
 
     seen = native.generate(addresses, case, NATIVE_WARM_UP_SECONDS, seconds, observe)

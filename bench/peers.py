@@ -1,19 +1,27 @@
-"""Compares Mufakat with etcd and NATS on this host, each through its own fastest protocol, and prints the table.
+"""Compares Mufakat with etcd, NATS and Redis on this host, each through its own protocol, and prints the table.
 
-    python -m bench.peers [--only etcd] [--seconds 3] [--rounds 5]      (`make bench-peers`)
+    python -m bench.peers [--only etcd] [--rows shared] [--checkout PATH] [--rounds 5]      (`make bench-peers`)
 
-`--only` can also name Redis or RabbitMQ, which the Python generator loads. A system that is missing and cannot be
-installed is skipped, and the exit status is then 1.
+If `--only` names Redis or RabbitMQ, the Python generator also loads them, except with `--rows` or `--checkout`. A
+system that is missing and cannot be installed is skipped, and the exit status is then 1.
 """
 
 import argparse
+from collections.abc import Sequence
+from pathlib import Path
 
 from bench.__main__ import print_scenario
+from bench.checkout import HERE
 from bench.program import run_program
 from bench.report.peers import ratio_table
 from bench.results import Effort, new_section
-from bench.scenarios import NATIVE_PEERS, OTHER_PEERS, WANTED, beside, of_peer
+from bench.scenarios import NATIVE_PEERS, OTHER_PEERS, PEER_CASES, REDIS, Case, beside, of_peer
 from bench.sections.load import measure_peers
+
+REDIS_SETUP = (
+    "Redis is one server without replicas, with `appendfsync always`. Mufakat has three nodes.\n"
+    "In that row, each user has its own connection and does not pipeline."
+)
 
 
 def peers_named(text: str) -> list[str]:
@@ -26,22 +34,40 @@ def peers_named(text: str) -> list[str]:
     return found
 
 
+def chosen_cases(peers: Sequence[str], start: str) -> list[Case]:
+    """Returns the rows of `peers` (of all, if it is empty) whose operation and users begin with `start`."""
+    cases = (case for case in PEER_CASES if not peers or of_peer(case).system in peers)
+    return [case for case in cases if f"{case.work} {case.users}".lower().startswith(start.lower())]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.peers", description=__doc__.splitlines()[0])
     parser.add_argument("--only", type=peers_named, action="extend", help="compare only this system; repeatable")
+    parser.add_argument("--rows", default="", help="only rows that begin with this, like 'shared' or 'write 256'")
+    parser.add_argument("--checkout", type=Path, default=HERE, help="run the nodes with the code in this folder")
     parser.add_argument("--seconds", type=float, default=Effort().native_seconds, help="of a run [%(default)s]")
     parser.add_argument("--rounds", type=int, default=Effort().rounds, help="runs of each figure [%(default)s]")
     options = parser.parse_args()
     if options.seconds <= 0 or options.rounds <= 0:
         parser.error("all numbers must be above 0")
     effort = Effort(rounds=options.rounds, seconds=options.seconds, native_seconds=options.seconds)
-    peers, status = options.only or NATIVE_PEERS, 0
-    if cases := [case for case in WANTED if of_peer(case).system in peers]:
+    peers, checkout, status = options.only or [], options.checkout.resolve(), 0
+    # Otherwise the nodes would silently run the installed code.
+    if not (checkout / "mufakat_server").is_dir():
+        parser.error(f"{checkout} is not a checkout of Mufakat")
+    cases = chosen_cases(peers, options.rows)
+    others = [] if options.rows or checkout != HERE else [name for name in peers if name in OTHER_PEERS]
+    if not cases and not others:
+        parser.error(f"no row matches; the rows are: {'; '.join(f'{case.work} {case.users}' for case in PEER_CASES)}")
+    if cases:
         section = new_section(effort)
-        measure_peers(section, cases)
-        print(f"\n{ratio_table(section, cases)}\n\nThe nodes ran on Python {section.machine.python}.")
+        measure_peers(section, cases, checkout)
+        origin = f"on Python {section.machine.python}" if checkout == HERE else f"from {checkout}"
+        print(f"\n{ratio_table(section, cases)}\n\nThe nodes ran {origin}.")
+        if any(of_peer(case).system == REDIS for case in cases):
+            print(REDIS_SETUP)
         status = int(bool(section.problems))
-    if others := [name for name in peers if name in OTHER_PEERS]:
+    if others:
         status |= print_scenario(beside(*others), effort)
     return status
 

@@ -8,7 +8,20 @@ from dataclasses import dataclass, replace
 from itertools import product
 from typing import Any
 
-from bench.systems import CONTENDED_LOCK, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, SEND, WRITE
+from bench.systems import (
+    CONTENDED_LOCK,
+    FEW_WRITES,
+    FIRST_READ,
+    HALF_WRITES,
+    LOCK_CYCLE,
+    QUEUE_BATCH,
+    QUEUE_CYCLE,
+    READ,
+    REDIS_FEW_WRITES,
+    SEND,
+    SHARED_WORKS,
+    WRITE,
+)
 
 OURS = "Mufakat"
 #: `bench/native/go.mod` pins these versions.
@@ -69,9 +82,14 @@ def _native(work: str, users: int, **fields: int) -> Case:
 #: The main comparison: a load -> our wanted rate, divided by the rate of the peer.
 WANTED = {
     _native(WRITE, 1): 1.1, _native(WRITE, 8): 1.1, _native(WRITE, 256): 1.6, _native(READ, 64): 3.2,
+    _native(FIRST_READ, 64): 1.8, _native(FEW_WRITES, 64): 2.0, _native(HALF_WRITES, 64): 1.1,
     _native(LOCK_CYCLE, 1): 1.0, _native(LOCK_CYCLE, 64): 1.4, _native(CONTENDED_LOCK, 16): 1.9,
     _native(SEND, 1): 1.0, _native(SEND, 256): 0.8, _native(QUEUE_CYCLE, 64): 1.0,
 }  # fmt: skip
+#: All rows of that comparison. The last has no goal, because one Redis server does not replicate.
+PEER_CASES = (*WANTED, _native(REDIS_FEW_WRITES, 64))
+#: The rows that have stored results.
+PUBLISHED_CASES = [case for case in PEER_CASES if case.work not in SHARED_WORKS]
 #: Loads that all systems can sustain. The users only limit the operations that are in progress.
 FIXED_RATES = [
     _native(WRITE, 256, rate=1_000), _native(LOCK_CYCLE, 256, rate=500), _native(SEND, 256, rate=1_000),
@@ -82,7 +100,9 @@ SUSTAINED = [_native(WRITE, 256, value_bytes=4_000), _native(QUEUE_CYCLE, 256, v
 
 
 def of_peer(case: Case) -> Case:
-    """Returns the same load for etcd or NATS, whichever has the operation."""
+    """Returns the same load for etcd, NATS or Redis, whichever has the operation."""
+    if case.work == REDIS_FEW_WRITES:
+        return replace(case, system=REDIS)
     return replace(case, system=NATS if case.work in (SEND, QUEUE_CYCLE) else ETCD)
 
 

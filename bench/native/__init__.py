@@ -14,6 +14,7 @@ import msgspec
 
 from bench.checkout import HERE
 from bench.scenarios import Case
+from bench.systems import REDIS_FEW_WRITES
 from bench.systems.programs import Missing
 from bench.users import Address, Refused
 
@@ -55,8 +56,9 @@ def generate(
 
     Raises: Refused: The generator could not prepare the load, and has printed the reason.
     """
+    protocol = "redis" if case.work == REDIS_FEW_WRITES else case.system.split()[0].lower()
     options = {
-        "system": case.system.split()[0].lower(), "work": case.work, "users": case.users, "bytes": case.value_bytes,
+        "system": protocol, "work": case.work, "users": case.users, "bytes": case.value_bytes,
         "rate": case.rate, "warm-up": f"{warm_up_seconds:f}s", "duration": f"{seconds:f}s",
     }  # fmt: skip
     command = [

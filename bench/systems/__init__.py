@@ -29,6 +29,15 @@ QUEUE_CYCLE = "queue cycle"
 #: Enqueue a batch of 100 messages, which counts as one operation.
 QUEUE_BATCH = "queue batch"
 
+# Operations on 50,000 stored keys that all users share. Only `bench.native` has them.
+#: Read a key that no node has read since it was written.
+FIRST_READ = "shared, first read"
+#: Read or write a key from a Zipf distribution, like the workloads B and A of YCSB.
+FEW_WRITES, HALF_WRITES = "shared, 5 % writes", "shared, 50 % writes"
+#: `FEW_WRITES` with `GET` and `SET`.
+REDIS_FEW_WRITES = "shared, 5 % writes, Redis port"
+SHARED_WORKS = (FIRST_READ, FEW_WRITES, HALF_WRITES, REDIS_FEW_WRITES)
+
 #: `works[name](value, place)` creates one operation for one user. `value` is the value or message to write.
 Works = Mapping[str, Callable[[bytes, Place], Work]]
 

@@ -16,6 +16,9 @@ from bench.nodes import Nodes
 from bench.scenarios import OURS
 from bench.systems import (
     CONTENDED_LOCK,
+    FEW_WRITES,
+    FIRST_READ,
+    HALF_WRITES,
     KEYS,
     LOCK_ACQUIRE,
     LOCK_AGAIN,
@@ -39,6 +42,7 @@ ALL_GROUPS = ("lock", "queue", "cache")
 GROUPS = {
     WRITE: "cache", READ: "cache", LOCK_ACQUIRE: "lock", LOCK_CYCLE: "lock", CONTENDED_LOCK: "lock",
     LOCK_AGAIN: "lock", SEND: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
+    FIRST_READ: "cache", FEW_WRITES: "cache", HALF_WRITES: "cache",
 }  # fmt: skip
 
 _numbers = count()
@@ -116,12 +120,19 @@ class Mufakat:
             yield cluster.addresses
 
     @contextmanager
-    def started(self, nodes: int, groups: Sequence[str]) -> Iterator[Nodes]:
+    def running_as_redis(self, nodes: int) -> Iterator[tuple[Address, ...]]:
+        """Like `running`, but opens the Redis ports and yields their addresses."""
+        addresses = free_addresses(2 * nodes)[nodes:]
+        with self.started(nodes, ALL_GROUPS, [port for _, port in addresses]):
+            yield addresses
+
+    @contextmanager
+    def started(self, nodes: int, groups: Sequence[str], redis_ports: Sequence[int] = ()) -> Iterator[Nodes]:
         addresses, mufakat = free_addresses(nodes), programs(self._checkout) / "mufakat"
         environ = {"PYTHONPATH": code_path(self._checkout), "MUFAKAT_GROUPS": ",".join(groups)}
         with (
             TemporaryDirectory(prefix="mufakat-bench-") as home,
-            Nodes(Path(home), addresses, mufakat=mufakat, **environ).running() as cluster,
+            Nodes(Path(home), addresses, mufakat=mufakat, redis_ports=redis_ports, **environ).running() as cluster,
         ):
             wait_until(partial(_is_raised, addresses[0]), "the version of the logs")
             yield cluster

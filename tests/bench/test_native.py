@@ -10,9 +10,9 @@ from bench.__main__ import QUICK
 from bench.measure import measure_native
 from bench.native import SOURCES
 from bench.results import new_section
-from bench.scenarios import WANTED, Case
+from bench.scenarios import PEER_CASES, Case
 from bench.sections.load import measure_peers, with_peers
-from bench.systems import LOCK_CYCLE, QUEUE_BATCH
+from bench.systems import LOCK_CYCLE, QUEUE_BATCH, SHARED_WORKS
 from bench.systems.mufakat import Mufakat
 from bench.users import Refused
 
@@ -27,13 +27,15 @@ def test_the_checks_of_go_pass(command):
     subprocess.run(command.split(), cwd=SOURCES, check=True)
 
 
-def test_every_load_of_the_comparison_runs_without_a_failure():
+@pytest.mark.parametrize("shared_work", [None, *SHARED_WORKS])
+def test_every_load_of_the_comparison_runs_without_a_failure(shared_work):
+    cases = [case for case in PEER_CASES if shared_work == (case.work if case.work in SHARED_WORKS else None)]
     section = new_section(replace(QUICK, native_seconds=1))
 
-    measure_peers(section, WANTED)
+    measure_peers(section, cases)
 
     assert [] == section.problems
-    assert {case: 0 for case in with_peers(WANTED)} == {point.case: point.failures for point in section.points}
+    assert {case: 0 for case in with_peers(cases)} == {point.case: point.failures for point in section.points}
 
 
 def test_a_fixed_rate_is_kept_and_an_unknown_operation_is_an_error(capfd):

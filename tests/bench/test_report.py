@@ -7,15 +7,26 @@ import pytest
 from bench.__main__ import QUICK, run_sections
 from bench.formats import with_range
 from bench.native import PACKAGES, SOURCES
-from bench.peers import peers_named
+from bench.peers import chosen_cases, peers_named
 from bench.report.__main__ import check_one_host
 from bench.report.charts import CHARTS, fingerprint
 from bench.report.peers import rates, ratio_table
 from bench.report.tables import BLOCK, BLOCKS, PAGES, filled_in
 from bench.results import PUBLISHED, Point, read_results
-from bench.scenarios import ETCD, FIXED_RATES, NATS, RABBITMQ, REDIS, REPLICATED_REDIS, SUSTAINED, WANTED, Case
+from bench.scenarios import (
+    ETCD,
+    FIXED_RATES,
+    NATS,
+    PUBLISHED_CASES,
+    RABBITMQ,
+    REDIS,
+    REPLICATED_REDIS,
+    SUSTAINED,
+    WANTED,
+    Case,
+)
 from bench.sections.load import CASES, by_cluster, with_peers
-from bench.systems import QUEUE_BATCH, WRITE
+from bench.systems import QUEUE_BATCH, REDIS_FEW_WRITES, SHARED_WORKS, WRITE
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +55,7 @@ def test_each_block_appears_once():
 
 @pytest.mark.parametrize(
     ("name", "cases"),
-    [("load", CASES), ("peers", with_peers([*WANTED, *FIXED_RATES])), ("sustained", with_peers(SUSTAINED))],
+    [("load", CASES), ("peers", with_peers([*PUBLISHED_CASES, *FIXED_RATES])), ("sustained", with_peers(SUSTAINED))],
 )
 def test_the_stored_results_have_enough_runs_of_every_case(name, cases):
     assert min(len(RESULTS[name].runs_of(case)) for each in by_cluster(cases) for case in each) >= 3
@@ -60,6 +71,21 @@ def test_a_shared_case_is_measured_once_and_batches_come_last():
     clusters = by_cluster([batch, write, of_redis, Case(work=QUEUE_BATCH, system=REDIS), write])
 
     assert [[write, batch], [of_redis]] == clusters
+
+
+def test_each_load_on_the_shared_keys_has_its_own_cluster():
+    cases = with_peers(Case(work=work, is_native=True) for work in (WRITE, *SHARED_WORKS))
+
+    assert [[case] for case in cases] == by_cluster(cases)
+
+
+@pytest.mark.parametrize(
+    ("peers", "start", "works"),
+    [([], "write", [WRITE] * 3), ([], "write 256", [WRITE]), ([], "Shared", [*SHARED_WORKS]),
+     ([REDIS], "", [REDIS_FEW_WRITES]), ([NATS], "shared", [])],
+)  # fmt: skip
+def test_rows_are_chosen_by_their_peer_and_their_first_words(peers, start, works):
+    assert works == [case.work for case in chosen_cases(peers, start)]
 
 
 @pytest.mark.parametrize(("name", "program"), [(ETCD, "etcd"), (NATS, "nats-server")])
