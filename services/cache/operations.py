@@ -320,7 +320,7 @@ async def lines(call: Call[CacheMachine], body: bodies.LinesQuery) -> answers.Li
 async def watch(call: Call[CacheMachine], body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
     """Watch the changes of one key, or of all keys with a prefix.
 
-    This node sends each change when it applies the change.
+    This node sends each change when it applies the change. If nodes share every line, it first waits for them.
     """
     async with aclosing(watch_changes(call, body)) as events:
         async for batch in events:

@@ -13,6 +13,7 @@ The events are:
 import asyncio
 import re
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 
 import msgspec
 from msgspec import Struct
@@ -26,6 +27,7 @@ from mufakat_server.services.base.api.operation import Event
 from .answers import Changed, End, Missed, Ready
 from .bodies import WatchQuery, key_of
 from .local.change_feed import EVENTS_PER_SLICE_MAX, LAST_NUMBER, Change, Changes, Gap, Position, Watcher
+from .local.coherence import Coherence
 from .replicated.directory import Directory, State
 
 #: Idle time after which a heartbeat is sent.
@@ -72,6 +74,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
             await changes.loop_budget.wait(min(watcher.size, EVENTS_PER_WRITE_MAX))
             items = watcher.take(EVENTS_PER_WRITE_MAX)
             if items:
+                await _wait_for_sharers(call, items[-1].position[0])
                 yield [event_of(each) for each in items]
             elif watcher.ended is not None:
                 break
@@ -85,6 +88,16 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
         changes.leave(watcher)
         if checking is not None:
             checking.cancel()
+
+
+async def _wait_for_sharers(call: Call, index: int) -> None:
+    """Waits until no sharer lacks the entry. A client may react to its event with a first read at any node."""
+    node, needed = call.node(), call.context.parts[Coherence].shared_up_to(index)
+    if needed > node.released_index() and node.closed is None:
+        # After this time, a node that lacks the entry has no lease.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(node.removal_unknown_ms() / 1000):
+                await node.wait_released(needed)
 
 
 async def _is_current(call: Call) -> bool:

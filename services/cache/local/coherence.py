@@ -56,7 +56,11 @@ class Coherence:
         self.uses = Uses()
         #: True if this node may read as a sharer.
         self.is_sharing = False
+        #: The number of reads that would have needed the leader if this node were no sharer.
+        self.shared_reads = 0
         self._sharers = Sharers()
+        #: The sharers have not changed after this log index.
+        self._sharers_index = 0
         #: The removed keys that other nodes may still serve, oldest first. A key is stored as its hash, because it
         #: may be long.
         self._removed: OrderedDict[int, Removal] = OrderedDict()
@@ -104,13 +108,16 @@ class Coherence:
             return None
         self._held.touch(key)
         if line.touched <= self.uses.horizons[line.category]:
+            # Hot path: this is `Uses.record`.
+            self.uses.unreported.pop(key, None)
             self.uses.unreported[line.key] = line.touched
         return granted
 
     def _grant_released(self, key: str) -> LocalLine | None:
         line = self._node.machine.inner.store.line(key)
-        if line is None or line.version > self._node.released_index():
+        if line is None or line.version > self._node.released_index() or self.state_of(line) == I:
             return None
+        self.shared_reads += self._node.may_serve_locally()
         self.grant_all((key,), line.version)
         return self._held.find(key)
 
@@ -128,14 +135,20 @@ class Coherence:
                 index = max(index, line.version)
             else:
                 return None
+        if not self._node.may_serve_locally():
+            return None
         self.uses.record(lines.values())
-        return (lines, index) if self._node.may_serve_locally() else None
+        self.shared_reads += 1
+        return lines, index
 
     def is_local_miss(self, key: str) -> bool:
         """Returns whether this node may report `key` as missing right now."""
-        if not self.is_sharing or self.store.has(key):
-            return False
-        return self._last_removal(key).log_index <= self._node.released_index() and self._node.may_serve_locally()
+        read = self.read_shared((key,))
+        return read is not None and read[0][key] is None and read[1] <= self._node.released_index()
+
+    def shared_up_to(self, index: int) -> int:
+        """Returns the index after whose release no sharer's read misses the entries up to the applied `index`."""
+        return index if self._sharers.nodes else min(index, self._sharers_index)
 
     def grant(self, key: str, version: int) -> None:
         """Lets this node serve `version` of `key`. Call this when the node's own write or fill has completed."""
@@ -203,7 +216,7 @@ class Coherence:
                 self._all_removed = removed.popitem(last=False)[1]
 
     def _on_sharers_changed(self, changes: SharingEvent) -> None:
-        self._update_sharing()
+        self._load_sharers()
         has_owned = False
         for before, after, lines in changes:
             state = before.state_of(self.node_id)
@@ -214,22 +227,24 @@ class Coherence:
             # The encoded responses contain the states M and E.
             self._held.forget_responses()
 
+    def _load_sharers(self) -> None:
+        self._sharers, self._sharers_index = self.store.sharers, self._node.applied_index()
+        self._update_sharing()
+
     def _update_sharing(self) -> None:
-        if self._node.machine.has_state:
-            self._sharers = self.store.sharers
-            # Until it is current, a restarted node may lack entries that its previous process reported as applied.
-            self.is_sharing = self.node_id in self._sharers.nodes and self._node.is_current
+        # Until it is current, a restarted node may lack entries that its previous process reported as applied.
+        self.is_sharing = self.node_id in self._sharers.nodes and self._node.is_current
 
     def _on_dropped(self, _: None) -> None:
         """Keeps reads from looking at the state. They wait until the snapshot is installed."""
         self._held.clear()
-        self.is_sharing = False
+        self._sharers, self.is_sharing = self._sharers.without_node(self.node_id), False
 
     def on_restored(self) -> None:
         """Treats every missing key as just removed, because a snapshot does not show which keys were removed."""
         self._removed.clear()
         self._all_removed = Removal(self._node.unpaused_ms(), self._node.applied_index())
-        self._update_sharing()
+        self._load_sharers()
 
     def _lines_by_state(self) -> list[tuple[tuple[str], int]]:
         return [((state,), count) for state, count in self.store.count_by_state(self.node_id).items()]

@@ -4,7 +4,6 @@ A sharer reads without asking the leader, but every write waits for it. So a nod
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.hooks import RESTORED_TOPIC
@@ -17,6 +16,7 @@ from ..replicated.fills import SHARING_TOPIC
 from ..replicated.line import Transition
 from ..replicated.machine import CacheMachine
 from ..replicated.store import TRANSITION_TOPIC
+from .coherence import Coherence
 
 #: Reads and writes are counted in windows of this length.
 WINDOW_MS = 1_000
@@ -32,6 +32,7 @@ class Sharing:
     def __init__(self, context: NodeContext, node: Replica[CacheMachine]) -> None:
         self._context = context
         self._node = node
+        self._coherence = context.parts[Coherence]
         self._reads_min = context.settings.cache_sharing_reads_min
         self._is_proposing = False
         self._stop_reviews: Callable[[], None] | None = None
@@ -48,12 +49,12 @@ class Sharing:
 
     def _start_window(self) -> None:
         self._window_ends_ms = self._node.unpaused_ms() + WINDOW_MS
-        self._reads_before = self._context.metrics.served.cache_reads
+        self._reads_before = self._coherence.shared_reads
         self._remote_reads = self._changes = 0
-        self._had_lease = False
 
     def _count_changes(self, transitions: Sequence[Transition]) -> None:
-        self._changes += len(transitions)
+        if transitions[0].cause != "fill":
+            self._changes += len(transitions)
 
     def count_remote_reads(self, count: int = 1) -> None:
         """Counts read requests that need the leader. Enters if there are enough of them."""
@@ -96,11 +97,10 @@ class Sharing:
 
     def _has_no_benefit(self) -> bool:
         """Judges the window once it has ended, and starts the next one."""
-        self._had_lease |= self._node.may_serve_locally()
         if self._node.unpaused_ms() < self._window_ends_ms:
             return False
-        reads = self._context.metrics.served.cache_reads - self._reads_before
-        stays = self._had_lease and self._is_worthwhile(HYSTERESIS * reads)
+        reads = self._coherence.shared_reads - self._reads_before
+        stays = self._is_worthwhile(HYSTERESIS * reads)
         self._start_window()
         return not stays
 
@@ -113,7 +113,10 @@ class Sharing:
         self._context.background.start("change the sharers", self._propose(command))
 
     async def _propose(self, command: SetSharing) -> None:
-        # After a failure, a later window comes to the same decision.
-        with suppress(RaftError):
+        try:
             await propose(self._node, command)
-        self._is_proposing = False
+        except RaftError:
+            # A later window comes to the same decision.
+            pass
+        finally:
+            self._is_proposing = False

@@ -4,12 +4,12 @@ All replicas must evict the same lines, so only a log entry can change the LRU o
 keys that it reads, and reports them in `MarkUsed` entries while the cache is nearly full. No read waits for that.
 
 A read of a line in the newest quarter of the order is not recorded, as in InnoDB's buffer pool. So a hot key is
-reported about four times while the cache's content is replaced once, however often it is read.
+reported rarely, however often it is read. But each report makes the other lines older, and reads of all keys would
+keep each other in the log. Reports therefore spend a *credit* of keys, which writes and time earn.
 """
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from itertools import islice
 
 from mufakat_server.common.system.runtime import Background
@@ -24,9 +24,12 @@ from ..replicated.eviction_policies import CATEGORIES
 from ..replicated.line import Line, Transition
 from ..replicated.machine import CacheMachine
 from ..replicated.store import TRANSITION_TOPIC
+from ..replicated.tables.lru_order import NEWEST_DIVISOR
 
-#: Maximum number of unreported keys. Beyond that, the node forgets the keys that it recorded first.
+#: Maximum number of unreported keys. Beyond that, the node forgets its oldest reads.
 UNREPORTED_MAX = 100_000
+#: The credit that a changed line and a pulse earn.
+CREDIT_PER_CHANGE, CREDIT_PER_PULSE = 4, 250
 #: A report ends at the key with which its keys reach this total length.
 REPORT_CHARACTERS_MAX = 256 << 10
 #: The pause after a report that is not full. It limits the number of entries.
@@ -43,13 +46,14 @@ class Uses:
     def __init__(self) -> None:
         #: For each category, the highest `Line.touched` of the lines whose reads are recorded.
         self.horizons = [0 for _ in CATEGORIES]
-        #: Key -> `Line.touched` at the read. The strings belong to the lines, so long keys take no extra memory.
+        #: Key -> `Line.touched` at its last read, oldest read first. The lines own the strings.
         self.unreported: dict[str, int] = {}
 
     def record(self, lines: Iterable[Line | None]) -> None:
-        """Records a read of these lines. `Coherence.hit` inlines this."""
+        """Records a read of these lines."""
         for line in lines:
             if line is not None and line.touched <= self.horizons[line.category]:
+                self.unreported.pop(line.key, None)
                 self.unreported[line.key] = line.touched
 
 
@@ -61,16 +65,22 @@ class UseReporter:
         self._uses = uses
         self._background = background
         self._reviewed_index = self._changes_until_review = 0
+        self._credit = UNREPORTED_MAX
         self._is_reporting = False
-        node.on_pulse(self._review)
+        node.on_pulse(self._on_pulse)
         node.subscribe(TRANSITION_TOPIC, self._on_transitions)
         node.subscribe(DROPPED_TOPIC, lambda _: uses.unreported.clear())
+
+    def _on_pulse(self) -> None:
+        self._credit += CREDIT_PER_PULSE
+        self._review()
 
     def _on_transitions(self, transitions: Sequence[Transition]) -> None:
         if unreported := self._uses.unreported:
             for transition in transitions:
                 if transition.key in unreported:
                     del unreported[transition.key]
+        self._credit += CREDIT_PER_CHANGE * len(transitions)
         self._changes_until_review -= len(transitions)
         if self._changes_until_review <= 0:
             self._review()
@@ -84,34 +94,43 @@ class UseReporter:
             self._changes_until_review = max(REVIEW_CHANGES_MIN, turnover // REVIEWS_PER_TURNOVER)
         if not unreported:
             return
-        for key in list(islice(unreported, max(0, len(unreported) - UNREPORTED_MAX))):
+        store = node.machine.inner.store
+        self._credit = min(self._credit, store.lines.length)
+        # A late report ranks its keys above the values that were written since their read. So few keys may wait.
+        kept = max(store.lines.length // NEWEST_DIVISOR, self._credit if is_nearly_full(store) else 0)
+        for key in list(islice(unreported, max(0, len(unreported) - min(kept, UNREPORTED_MAX)))):
             del unreported[key]
         if not self._is_reporting and self._is_report_due():
             self._is_reporting = True
             self._background.start("report the used keys", self._report())
 
     def _is_report_due(self) -> bool:
-        machine, has_keys = self._node.machine, bool(self._uses.unreported)
+        machine, has_keys = self._node.machine, bool(self._uses.unreported and self._credit)
         return has_keys and machine.version >= MarkUsed.SINCE and is_nearly_full(machine.inner.store)
 
     async def _report(self) -> None:
-        # A failed report is not repeated. The next read of a key records it again.
-        with suppress(RaftError):
+        try:
             while self._is_report_due():
                 if keys := self._take_keys():
                     await propose(self._node, MarkUsed(keys))
                 await asyncio.sleep(REPORT_PAUSE_S if len(self._uses.unreported) < KEYS_MAX else 0)
-        self._is_reporting = False
+        except RaftError:
+            # The report is not repeated. The next read of a key records it again.
+            pass
+        finally:
+            self._is_reporting = False
 
     def _take_keys(self) -> tuple[str, ...]:
-        """Removes the keys of one report. Omits the lines that an entry has used since their read."""
+        """Removes the keys of one report. The latest reads go first, because they include the hot keys."""
         unreported, store = self._uses.unreported, self._node.machine.inner.store
         keys, characters = [], 0
-        for key in list(islice(unreported, KEYS_MAX)):
-            touched, line = unreported.pop(key), store.line(key)
-            if line is not None and line.touched == touched:
+        for _ in range(min(KEYS_MAX, self._credit, len(unreported))):
+            key, touched = unreported.popitem()
+            # Another node may have reported the key since the read.
+            if (line := store.line(key)) is not None and line.touched == touched:
                 keys.append(key)
                 characters += len(key)
                 if characters >= REPORT_CHARACTERS_MAX:
                     break
+        self._credit -= len(keys)
         return tuple(keys)

@@ -30,7 +30,7 @@ EVICTED_PER_ENTRY_MAX = 1000
 #: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
 #: The store is nearly full if less than `limit // FREE_DIVISOR` of a limit is free.
-FREE_DIVISOR = 4
+FREE_DIVISOR = 8
 
 #: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
 PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"

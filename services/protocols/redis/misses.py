@@ -37,6 +37,8 @@ class Misses:
         context = self._context
         if context.starting or not self._node.machine.has_state or self._coherence.store.has(name):
             return None
+        if self._coherence.is_sharing and self._node.may_serve_locally():
+            return None
         if len(key) > limits_of(context).key_bytes or (call.is_limited and not key.startswith(call.key_prefixes)):
             return None
         if not self._waiting:

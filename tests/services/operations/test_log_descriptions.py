@@ -98,6 +98,9 @@ EXAMPLES: list[tuple[Command, str]] = [
     (lines.SettleLarge(), "cache.large_commit.settle"),
     (lines.Piece(S, 0, 6, B), "cache.large_write.part"),
     (lines.Joined(S, ("k",)), "cache.large_write k"),
+    (lines.SetSharing("node2", is_sharing=True), "cache.start_sharing node2"),
+    (lines.SetSharing("node2", is_sharing=False), "cache.stop_sharing node2"),
+    (lines.MarkUsed(("k",)), "cache.mark_used k"),
     (lines.Barrier(), "cache.barrier"),
     (lines.SetClocks(0, ((S, S, 1, 1),)), "cache.set_clocks"),
     (lines.SetEviction(S), "cache.set_eviction"),
@@ -106,6 +109,7 @@ EXAMPLES: list[tuple[Command, str]] = [
 ]
 #: The descriptions with a subject that every reader may see.
 PUBLIC = {
+    "cache.start_sharing node2", "cache.stop_sharing node2",
     "log version 12", "lock.drop_waiters node2", "queue.report_disk node1", "redis.subscriptions node2",
     "redis.publish (key event)",
 }  # fmt: skip

@@ -98,8 +98,8 @@ BUGS = (
     Bug(
         "absence_is_told_too_early",
         f"{_COHERENCE}.is_surely_absent",
-        "self._removed.get(hash(key), known_since_ms)",
-        "known_since_ms",
+        "self._last_removal(key).applied_ms",
+        "self._all_removed.applied_ms",
         group="cache",
         symptom="a key is told to be absent while others serve its value",
     ),
