@@ -31,6 +31,8 @@ from .request_limits import limits_of
 BATCH_BYTES_MAX = 32 << 10
 #: A batch has the deadline of its first write. The deadlines of its other writes differ by at most this much.
 DEADLINES_APART_MS_MAX = 100
+#: At a sharer, a batch waits at most this long for the results of earlier batches.
+BATCH_WAIT_S_MAX = 0.01
 #: A write with more bytes is replicated in pieces.
 WHOLE_BYTES_MAX = 1536 << 10
 #: A piece is sent up to this many times if its outcome is unknown.
@@ -98,12 +100,16 @@ class WriteBatcher:
     """Combines the writes of one event loop iteration into one log entry.
 
     All values of an entry get the same version number, so a second write of a key must start a new entry.
+
+    At a node that shares every line, writes arrive singly between the reads. Their entries would take the CPU time
+    that the reads need. So a batch there stays open until the earlier batches have their results.
     """
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        #: The batch that is collecting writes. It is proposed in the next iteration of the event loop.
+        #: The batch that is collecting writes.
         self._open: _Batch | None = None
+        self._unanswered = 0
 
     def close(self) -> None:
         """Proposes the open batch now. Call this before proposing another write, to keep the order of requests."""
@@ -117,7 +123,10 @@ class WriteBatcher:
         if entry is None or not entry.fits(item, deadline_ms):
             self.close()
             entry = self._open = _Batch(deadline_ms)
-            loop.call_soon(self._propose, entry)
+            if self._unanswered and self._context.parts[Coherence].is_sharing:
+                loop.call_later(BATCH_WAIT_S_MAX, self._propose, entry)
+            else:
+                loop.call_soon(self._propose, entry)
         entry.bytes += len(item[0]) + len(item[1])
         entry.items[item[0]] = item
         result: asyncio.Future[WriteResult] = loop.create_future()
@@ -138,6 +147,7 @@ class WriteBatcher:
         except Exception as error:
             entry.fail(error)
         else:
+            self._unanswered += 1
             self._context.background.start("write values", self._settle(entry, command, result))
 
     async def _settle(
@@ -150,6 +160,10 @@ class WriteBatcher:
             raise
         except Exception as error:
             entry.fail(error)
+        finally:
+            self._unanswered -= 1
+            if not self._unanswered:
+                self.close()
 
 
 class _Batch:

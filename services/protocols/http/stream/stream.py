@@ -23,6 +23,7 @@ from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.common.net.http_connection import usage_of
 from mufakat_server.common.net.json_bodies import decode_body, has_hung_up
 from mufakat_server.common.net.keepalive import set_tcp_options
@@ -216,6 +217,7 @@ class Stream:
         self._asker = ClientActivity()
         #: This stream's flow control quota for each Raft group.
         self._quotas: dict[str, ClientQuota] = {}
+        self._loop = asyncio.get_running_loop()
         self._tasks: dict[int, asyncio.Task[None]] = {}
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
@@ -265,7 +267,7 @@ class Stream:
             await shield(self.context.background.start("end a stream", self._end()))
 
     def _ping_later(self) -> None:
-        self._pinging = asyncio.get_running_loop().call_later(PING_SECONDS, self._ping)
+        self._pinging = self._loop.call_later(PING_SECONDS, self._ping)
 
     def _ping(self) -> None:
         self._outbox.ping()
@@ -344,8 +346,11 @@ class Stream:
         if len(ids) < len(requests) or not self._tasks.keys().isdisjoint(ids):
             ((twice, _),) = Counter([*self._tasks, *(asked.id for asked in requests)]).most_common(1)
             raise bad_request(f"The id {twice} is already in use; give each request a unique id.")
-        async for asked in in_batches(requests):
+        # Most frames are short, and `in_batches` would cost as much as starting a request.
+        for count, asked in enumerate(requests, 1):
             self._begin(asked)
+            if not count % WAKEUP_BUDGET:
+                await asyncio.sleep(0)
 
     async def _begin_large(self, frame: bytes) -> None:
         """Starts the request of a large frame. Releases the frame's share of the budget when the request ends."""
@@ -381,14 +386,14 @@ class Stream:
         if operation.kind is Kind.EVENTS:
             # A `$credit` in the same frame is handled before the task starts.
             work, self._credits[asked.id] = self._stream_events, Credit(asked.options.credit)
-        self._tasks[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
+        self._tasks[asked.id] = self._loop.create_task(self._answer(asked, operation, work), name=operation.name)
 
     def _handle_control(self, asked: StreamRequest) -> None:
         """Handles a control operation. Raises `ApiError` for an invalid request."""
         if asked.operation in (CANCEL, DRAIN):
             of = decode_body(bytes(asked.body), CancelBody).of
             # Let the target task start first. If it were cancelled before it starts, it would never send its 499.
-            asyncio.get_running_loop().call_soon(self._cancel if asked.operation == CANCEL else self._drain, of)
+            self._loop.call_soon(self._cancel if asked.operation == CANCEL else self._drain, of)
             exists = of in self._tasks
         elif asked.operation == CREDIT:
             grant = decode_body(bytes(asked.body), CreditBody)
