@@ -121,8 +121,19 @@ async def put(call: Call[CacheMachine], body: bodies.PutBody) -> answers.Written
     return done_of(await write(call, command, len(key) + len(value)), answers.Written)
 
 
+def _get_hit(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw | None:
+    held = find(call, body)
+    return None if held is None else answers.answer_to_hit(call, held, "get_answer", answers.get_answer_of)
+
+
 @cache.answers(
-    "cache.get", post("/cache/get"), names=ONE_KEY, refuses=(*WRITE, "stopping"), right="reader", example=_KEY
+    "cache.get",
+    post("/cache/get"),
+    names=ONE_KEY,
+    refuses=(*WRITE, "stopping"),
+    right="reader",
+    example=_KEY,
+    at_once=_get_hit,
 )
 async def get_value(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw:
     """Read a value.

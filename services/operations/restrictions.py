@@ -25,7 +25,7 @@ def restricted(table: Table, settings: Settings) -> Table:
 
 def _wrapped(operation: Operation) -> Operation:
     wrap = _answering if operation.kind is Kind.ANSWER else _yielding
-    return replace(operation, carry_out=wrap(operation))
+    return replace(operation, carry_out=wrap(operation), at_once=None)
 
 
 def _answering(operation: Operation) -> Callable[[Call, Any], Awaitable[Any]]:

@@ -110,6 +110,10 @@ class Text(NamedTuple):
     body: bytes
 
 
+#: Takes a `Call` and a body. Returns a successful response without waiting, or None if it has done nothing.
+AtOnce = Callable[[Any, Any], Any]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
     #: For example `lock.acquire`. The name is the same in all protocols.
@@ -139,6 +143,8 @@ class Operation:
     has_head: bool
     #: The function that implements the operation. It takes a `Call` and a body.
     carry_out: Callable[[Any, Any], Any]
+    #: An optional shortcut for `carry_out`, which saves a task on a stream.
+    at_once: AtOnce | None
     #: By default, true for an administrative operation that changes something or hands out data.
     is_audited: bool
 
@@ -168,12 +174,13 @@ class Operations:
         self, name: str, at: Path, *, example: Mapping[str, Any] = MappingProxyType({}),
         refuses: Iterable[str] = (), right: Right | None = None, has_head: bool = True,
         media_types: Iterable[str] = (), is_audited: bool = True, names: Names | None = None,
+        at_once: AtOnce | None = None,
     ) -> Callable[[Answering], Answering]:  # fmt: skip
         """Registers a coroutine as an operation with one response. `right` defaults to `default_role` of the
         method. Set `media_types` if the operation can return a `Text`."""
         return self._row(
             name, at, Kind.ANSWER, example, refuses, right, has_head=has_head, media_types=media_types,
-            is_audited=is_audited, names=names,
+            is_audited=is_audited, names=names, at_once=at_once,
         )  # fmt: skip
 
     def events(
@@ -195,7 +202,7 @@ class Operations:
         self, name: str, at: Path, kind: Kind, example: Mapping[str, Any], refuses: Iterable[str],
         right: Right | None = None, *, has_head: bool = False, media_types: Iterable[str] = (),
         events: Mapping[str, type[Struct]] = MappingProxyType({}), is_audited: bool = True,
-        names: Names | None = None,
+        names: Names | None = None, at_once: AtOnce | None = None,
     ) -> Callable[[Any], Any]:  # fmt: skip
         def add(carry_out: Any) -> Any:
             assert name not in self._rows, f"the operation {name} is registered twice"
@@ -220,6 +227,7 @@ class Operations:
                 text=text,
                 has_head=has_head and at.method == GET,
                 carry_out=carry_out,
+                at_once=at_once,
                 is_audited=is_audited and right == "admin" and (at.method != GET or kind is Kind.FILE),
             )
             return carry_out

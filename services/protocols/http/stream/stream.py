@@ -37,7 +37,7 @@ from mufakat_server.raft.requests.flow_control import ClientActivity, ClientQuot
 from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.base.api.call import CREDIT_MAX, Call
 from mufakat_server.services.base.api.errors import refused
-from mufakat_server.services.base.api.operation import GET, Kind, Operation, Text
+from mufakat_server.services.base.api.operation import GET, AtOnce, Kind, Operation, Text
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.parts import Parts
 from mufakat_server.services.base.replicated.command import Command, ResultT
@@ -382,11 +382,32 @@ class Stream:
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))
             return
+        if operation.at_once is not None and self._answer_at_once(asked, operation, operation.at_once):
+            return
         work = self._execute
         if operation.kind is Kind.EVENTS:
             # A `$credit` in the same frame is handled before the task starts.
             work, self._credits[asked.id] = self._stream_events, Credit(asked.options.credit)
         self._tasks[asked.id] = self._loop.create_task(self._answer(asked, operation, work), name=operation.name)
+
+    def _answer_at_once(self, asked: StreamRequest, operation: Operation, at_once: AtOnce) -> bool:
+        """Returns False if the request needs a task."""
+        if self.context.starting or self.context.damaged:
+            return False
+        began, call = perf_counter(), StreamCall(self, operation.group, asked)
+        try:
+            answer = at_once(call, decode_body(bytes(asked.body), operation.body))
+            if answer is None:
+                return False
+            if call.has_large_answer:
+                self._outbox.send_large(LargeResponse(self.context, [[asked.id, 200, answer]]))
+            else:
+                self._outbox.send(encode_response(asked.id, 200, answer))
+        except Exception:
+            # The task meets the same error, and reports it.
+            return False
+        self._count(operation, 200, perf_counter() - began, is_declined=False)
+        return True
 
     def _handle_control(self, asked: StreamRequest) -> None:
         """Handles a control operation. Raises `ApiError` for an invalid request."""
