@@ -19,9 +19,11 @@ from mufakat_server.services.cache.replicated.commands import (
     FillMany,
     Incr,
     Invalidate,
+    MarkUsed,
     Put,
     PutMany,
     ReturnLeases,
+    SetSharing,
 )
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES, Log, copy, lines_of, observable
@@ -55,6 +57,7 @@ class ReferenceCache:
         self.leases: dict[str, tuple[int, int, str, str, int]] = {}
         #: tag -> index of its last invalidation. The model never forgets a tag.
         self.invalidated: dict[str, int] = {}
+        self.sharers: set[str] = set()
 
     def apply(self, index: int, now: int, command: Any) -> dict[str, Any]:
         self.lines = {k: r for k, r in self.lines.items() if r.expires_at is None or r.expires_at > now}
@@ -88,6 +91,8 @@ class ReferenceCache:
                     if key in self.leases and (self.leases[key][0], self.leases[key][4]) == (token, told):
                         del self.leases[key]
                 return {"ok": True}
+            case SetSharing() | MarkUsed():
+                return self._read_without_result(index, command)
             case Invalidate(tag):
                 self.invalidated[tag] = index
                 kept = {key: row for key, row in self.lines.items() if tag not in row.tags}
@@ -107,6 +112,18 @@ class ReferenceCache:
                 self._evict()
                 return {"ok": True, "value": number + by, "version": index, "state": "M"}
         raise AssertionError(command)
+
+    def _read_without_result(self, index: int, command: SetSharing | MarkUsed) -> dict[str, Any]:
+        if isinstance(command, MarkUsed):
+            for key in self.lines.keys() & command.keys:
+                self.lines[key].used = index
+        elif not command.is_sharing:
+            self.sharers.discard(command.node)
+        elif command.node not in self.sharers:
+            self.sharers.add(command.node)
+            for key in [key for key, row in self.lines.items() if row.holders]:
+                self._fill(self.lines[key].used, key, command.node)
+        return {"ok": True}
 
     def _version(self, key: str) -> int:
         return self.lines[key].version if key in self.lines else 0
@@ -164,6 +181,8 @@ class ReferenceCache:
         self, index: int, key: str, value: bytes, node: str, expires_at: int | None, tags: tuple[str, ...]
     ) -> None:
         self.lines[key] = ReferenceLine(value, index, expires_at, index, {node: "M"}, tags)
+        for sharer in self.sharers:
+            self._fill(index, key, sharer)
         self.leases.pop(key, None)
 
     def _lease(self, index: int, now: int, asked: Fill) -> dict[str, Any]:
@@ -242,6 +261,8 @@ def draw(chance: Random, twin: ReferenceCache, ttls: tuple[int | None, ...]) -> 
             ),
             ConditionalWrite(((key, version or 0), (chance.choice(KEYS), 0)), (change(key),), node),
             FillMany((*some_keys(), key, key), node),
+            *[SetSharing(node, chance.random() < 0.5)] * 2,
+            MarkUsed((*some_keys(), key, key)),
         ]
     )
 
@@ -251,12 +272,13 @@ def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str
     machine = log.machine
     count_by_state = {node: dict.fromkeys("MESI", 0) for node in NODES}
     for line in lines_of(machine):
-        states = [state for _, state in line.stored_directory.holders]
+        directory = machine.store.sharers.directory_of(line)
+        states = [state for _, state in directory.holders]
         assert states in ([], ["M"], ["E"]) or (set(states) == {"S"} and len(states) > 1)
         assert line.version == last_write[line.key]
         assert line.touched >= line.version
         for node in NODES:
-            count_by_state[node][line.stored_directory.state_of(node)] += 1
+            count_by_state[node][directory.state_of(node)] += 1
     assert {node: machine.store.count_by_state(node) for node in NODES} == count_by_state
     carried = {(tag, line.version) for line in lines_of(machine) for tag in line.tags}
     tags = {tag for tag, version in carried if invalidated.get(tag, 0) < version}
@@ -315,8 +337,9 @@ def walk(chance: Random, met: set[str]) -> None:
         answer.pop("detail", None)
         assert answer == expected
         seen = {key: log.machine.store.line(key) for key in KEYS if log.machine.store.line(key)}
+        directory_of = log.machine.store.sharers.directory_of
         assert {k: (r.value, r.version, r.expires_at, r.tags, r.holders) for k, r in twin.lines.items()} == {
-            k: (r.value, r.version, r.expires_at, r.tags, dict(r.stored_directory.holders)) for k, r in seen.items()
+            k: (r.value, r.version, r.expires_at, r.tags, dict(directory_of(r).holders)) for k, r in seen.items()
         }
         pinned = set(seen) & set(log.machine.store.pinned)
         assert {key for key, row in twin.lines.items() if row.is_pinned} == pinned

@@ -10,6 +10,8 @@ import pytest
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.raft.requests import flow_control
 from mufakat_server.raft.requests.flow_control import QUOTA
+from mufakat_server.services.cache import writing
+from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.writing import BATCH_BYTES_MAX, WriteBatcher
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream
@@ -107,3 +109,25 @@ async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_
 
     items = (await cluster.post("/cache/mget", {"keys": list("abc")}))["items"]
     assert {each["key"]: each["val"] for each in items if each["hit"]} == values
+
+
+@pytest.mark.parametrize(("is_sharing", "entries"), [(False, 3), (True, 2)])
+async def test_writes_at_a_sharer_collect_behind_an_unanswered_batch(
+    cluster, write_batcher, monkeypatch, is_sharing, entries
+):
+    answered, propose = asyncio.Event(), writing.propose
+
+    async def slow_propose(*arguments, **options):
+        await answered.wait()
+        return await propose(*arguments, **options)
+
+    monkeypatch.setattr(writing, "propose", slow_propose)
+    monkeypatch.setattr(writing, "BATCH_WAIT_S_MAX", 60)
+    cluster.hosts["node1"].parts[Coherence].is_sharing = is_sharing
+    written = []
+    for key in "abc":
+        written.append(write_batcher.write(item(key)))
+        await asyncio.sleep(0)
+    answered.set()
+
+    assert len({each["version"] for each in await asyncio.gather(*written)}) == entries
