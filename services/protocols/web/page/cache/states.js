@@ -20,6 +20,13 @@ export function StatesLegend({ nodes }) {
   </ul>`;
 }
 
+/** Names the nodes that share every line. Older nodes send no `sharers`. */
+export function Sharers({ sharers }) {
+  if (!sharers?.length) return null;
+  return html`<p role="note"><strong>${sharers.join(", ")} ${sharers.length === 1 ? "shares" : "share"} every line:</strong> a
+    node with many reads gets a copy right after each write, unless the writer keeps none.</p>`;
+}
+
 /** Shows the state of a copy at `node`, and highlights it briefly when it changes. */
 export function State({ state, node }) {
   const before = useRef(state);

@@ -48,7 +48,7 @@ export function Value({ site, asked }) {
   const write = () => act(async () => {
     const answer = await site.ask("cache.put", { key: name, ...writtenOf(draft) });
     setDraft(null);
-    return `Written as version ${answer.version}. Every other copy is invalid.`;
+    return `Written as version ${answer.version}. Every older copy is invalid.`;
   });
   // The value and its metadata can be written back together only if both responses have the same version.
   const isWhole = found && line.answer && version === (found.hit ? found.version : 0);

@@ -11,7 +11,7 @@ import { change, to, withoutEmpty } from "../shared/route.js";
 import { Largest } from "./largest_keys.js";
 import { FIRST_PAGE } from "./redis_collections.js";
 import { SlowLog } from "./slowlog.js";
-import { State, StatesLegend } from "./states.js";
+import { Sharers, State, StatesLegend } from "./states.js";
 import { Value } from "./value.js";
 
 const ROWS_MAX = 50;
@@ -21,6 +21,8 @@ const DATABASES = Array.from({ length: 15 }, (_, index) => index + 1);
 const MINUTE_SAMPLES = 12;
 /** Interval at which changes are rendered. */
 const SHOW_MS = 150;
+/** Interval at which the lines are reloaded. A new sharer changes their states without a watch event. */
+const RELOAD_MS = 1000;
 /** Maps the tab name in the URL to [label, component]. */
 const TABS = { "": ["Keys", Grid], largest: ["Largest keys", Largest], slowlog: ["Slow log", SlowLog] };
 
@@ -58,7 +60,7 @@ function Grid({ site, asked }) {
   const stored = (prefix) => (asked.db ? escapedPrefix(asked.db, prefix) : prefix);
   const start = stored(asked.prefix ?? "");
   const body = withoutEmpty({ prefix: start, after: asked.after, limit: ROWS_MAX });
-  const { answer, problem, at, again } = useAnswer(site, "cache.lines", body, { every: 3000 });
+  const { answer, problem, at, again } = useAnswer(site, "cache.lines", body, { every: RELOAD_MS });
   const changed = useChanges(site, site.narrowed(asked.prefix ?? "").map(stored), answer?.lines, at, again);
   const nodes = site.of("cache");
   const lines = answer?.lines.map((line) => ({ ...line, ...changed.get(line.key) })) ?? [];
@@ -75,6 +77,7 @@ function Grid({ site, asked }) {
           prefix === (asked.prefix ?? "") ? "these keys" : `${prefix}*`}</a>`)}
     </div>
     <${StatesLegend} nodes=${nodes} />
+    <${Sharers} sharers=${answer?.sharers} />
     <${Problem} error=${problem} />
     ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " with this prefix" : ""}.</p>` : null}
     ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid stacked">

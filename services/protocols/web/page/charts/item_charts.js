@@ -14,7 +14,7 @@ const CHARTS = {
   ],
   cache: [
     ["Keys", "", { keys: "keys" }],
-    ["Writes, and copies to other nodes", "per second", { writes_per_s: "writes", fills_per_s: "copies" }],
+    ["Writes, and fills of one or more nodes", "per second", { writes_per_s: "writes", fills_per_s: "fills" }],
     ["Removals", "per second", { deleted_per_s: "deleted", expired_per_s: "expired", evicted_per_s: "evicted" }],
   ],
 };
