@@ -226,6 +226,7 @@ CACHE = Board("mufakat-cache", "Mufakat: cache", "Cache hits and the cost of coh
               quantile(0.99, "cache_invalidation_wait_seconds"), unit="s", yellow=0.1, red=0.6),
         value("Nodes without a read lease", "They cannot answer from memory. Elections cause this briefly.",
               'count(mufakat_read_lease_valid{@, group="cache"} == 0) or vector(0)', yellow=1),
+        value("Sharers", "Busy nodes that share every line. Each write waits for them.", "sum(cache_sharing{@})"),
     ),
     (
         Panel("Reads", "Hits and misses.",

@@ -8,7 +8,7 @@ from .commands import ServiceCommands
 from .connection import Cluster, with_cluster_and_json
 from .databases import ESCAPE, escaped, name_in, readable
 from .errors import NotFound
-from .output import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
+from .output import NONE, in_bytes, note, print_json, print_table, print_value, seconds, visible
 from .values import HELP, Seconds, value_of
 
 if TYPE_CHECKING:
@@ -172,6 +172,9 @@ def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | No
     prefix = prefix if db is None else escaped(db, prefix)
     response = cluster.read_pages("cache.lines", "lines", limit, prefix=prefix, after=after)
     cluster.print_response(response, lambda: _print_lines(response["lines"]))
+    # Older releases send no `sharers`.
+    if response.get("sharers") and not cluster.is_json:
+        note(f"Busy nodes that share every line: {', '.join(response['sharers'])}")
 
 
 @command.command("watch")

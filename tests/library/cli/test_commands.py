@@ -525,6 +525,17 @@ def test_long_listing_fetches_several_pages(cli, key, monkeypatch):
     assert f"{key}3" == told["next"]
 
 
+@pytest.mark.parametrize("fields", [{}, {"sharers": []}, {"sharers": ["node1", "node3"]}])
+def test_listing_names_the_sharers_if_there_are_any(cli, monkeypatch, fields):
+    monkeypatch.setattr(asking.Cluster, "read", lambda *_, **__: {"lines": [], **fields})
+    # Notes appear only on a terminal.
+    monkeypatch.setattr("mufakat_cli.cache.note", showing.warn)
+
+    named = cli("cache", "lines").stderr.partition("share every line: ")[2].strip()
+
+    assert ", ".join(fields.get("sharers", [])) == named
+
+
 def test_control_characters_and_markup_in_names_are_escaped(cli, key):
     """This covers terminal escape sequences and the markup of the `rich` library."""
     printed(cli("cache", "put", f"{key}[red]:smile:\u202e", "x"))
