@@ -10,24 +10,11 @@ import sys
 
 from bench.report.charts import draw_all
 from bench.report.tables import PAGES, filled_in
-from bench.results import MEASURED, PUBLISHED, Effort, Results, read_results, write_results
-
-
-def check_one_host(results: Results) -> None:
-    """Raises ValueError if the sections come from different hosts, because the docs name only one."""
-    hosts = {name: f"{each.machine.processors} x {each.machine.model}" for name, each in results.items()}
-    if len(set(hosts.values())) > 1:
-        listed = "".join(f"\n  {name}: {host}" for name, host in hosts.items())
-        raise ValueError(f"The sections come from different hosts. Run `make bench` for all of them.{listed}")
+from bench.results import MEASURED, PUBLISHED, Effort, read_results, write_results
 
 
 def main() -> int:
     results = read_results(PUBLISHED) | read_results(MEASURED)
-    try:
-        check_one_host(results)
-    except ValueError as error:
-        print(error, file=sys.stderr)
-        return 1
     # Nothing is written until all pages are generated, so unusable results change no file.
     texts = {page: filled_in(page.read_text("utf-8"), results) for page in PAGES}
     draw_all(results, PUBLISHED.parent)

@@ -40,6 +40,12 @@ PAGES = (HERE / "README.md", HERE / "docs" / "performance.md", HERE / "docs" / "
 BLOCK = re.compile(r"<!-- measured: (?P<name>[a-z ]+) -->.*?<!-- end of (?P=name) -->", re.DOTALL)
 #: Headings for the fields of a case whose names are not clear enough.
 _HEADINGS = {"value_bytes": "bytes of a value"}
+#: The name of a section of the results -> what the pages show of it.
+_SUBJECTS = {
+    "peers": "short runs and fixed rates against etcd and NATS", "sustained": "long runs", "scaling": "scaling",
+    "load": "plain HTTP; Redis and RabbitMQ; CPU time", "redis": "Redis commands", "failover": "leader failures",
+    "dataset": "memory and disk; restarts", "memory": "memory per item",
+}  # fmt: skip
 
 
 def filled_in(page: str, results: Results) -> str:
@@ -94,18 +100,27 @@ def _headline(results: Results) -> str:
 
 
 def _host(results: Results) -> str:
-    peers = results["peers"]
-    machine, effort = peers.machine, peers.effort
-    # The sizing page shows these two sections, and names their Python.
-    pythons = {each.machine.python for name, each in results.items() if name not in ("dataset", "memory")}
-    return _paragraph(
-        f"`make bench` measured these figures on {peers.date[:10]}. All servers and their clients shared one machine "
-        f"with {machine.processors} processors ({machine.model}, Linux {machine.kernel.partition('-')[0]}), where an "
-        f"fsync of 4 KiB takes {number(machine.fsync_us / 1000, 2)} ms. The nodes ran on Python "
-        f"{' or '.join(sorted(pythons))}. A cell has the median and the range of alternating runs. Unless a table "
-        f"says otherwise, these are {effort.rounds} runs of {effort.native_seconds:g} s with the Go generator, "
-        f"and of {results['load'].effort.seconds:g} s with other generators."
+    """Names each combination of date, host and Python, with the sections that it applies to."""
+    setups: dict[str, list[str]] = {}
+    for name in _SUBJECTS:
+        date, machine = results[name].date[:10], results[name].machine
+        host = f"{machine.processors} processors ({machine.model}, Linux {machine.kernel.partition('-')[0]})"
+        setups.setdefault(f"{date}, {host}, Python {machine.python}", []).append(name)
+
+    def item(setup: str, names: list[str]) -> str:
+        fsync_ms = number(median(results[name].machine.fsync_us for name in names) / 1000, 2)
+        subjects = "; ".join(_SUBJECTS[name] for name in names)
+        text = f"- {setup}, {fsync_ms} ms per fsync of 4 KiB. Used for: {subjects}."
+        return _paragraph(text).replace("\n", "\n  ")
+
+    effort = results["peers"].effort
+    text = _paragraph(
+        "`make bench` measured these figures. A cell has the median and the range of alternating runs. Unless a "
+        f"table says otherwise, these are {effort.rounds} runs of {effort.native_seconds:g} s with the Go generator, "
+        f"and of {results['load'].effort.seconds:g} s with other generators. In each run, all servers and their "
+        "clients shared one machine. Compare rates only within one of these setups:"
     )
+    return "\n".join([text, "", *(item(*each) for each in setups.items())])
 
 
 def _scaling(results: Results) -> str:

@@ -8,7 +8,6 @@ from bench.__main__ import QUICK, run_sections
 from bench.formats import with_range
 from bench.native import PACKAGES, SOURCES
 from bench.peers import chosen_cases, peers_named
-from bench.report.__main__ import check_one_host
 from bench.report.charts import CHARTS, fingerprint
 from bench.report.peers import rates, ratio_table
 from bench.report.tables import BLOCK, BLOCKS, PAGES, filled_in
@@ -146,10 +145,12 @@ def test_a_failed_section_keeps_its_earlier_results_and_the_others_are_saved(tmp
     assert "make bench ONLY=a" in capsys.readouterr().out
 
 
-def test_sections_from_different_hosts_are_not_published_together():
-    load = RESULTS["load"]
-    elsewhere = replace(load, machine=replace(load.machine, model="another processor"))
+@pytest.mark.parametrize("field", ["model", "python", "date"])
+def test_each_setup_is_named_with_its_sections(field):
+    usual, new = RESULTS["load"], {field: "different"}
+    other = replace(usual, **new) if field == "date" else replace(usual, machine=replace(usual.machine, **new))
 
-    check_one_host(RESULTS)
-    with pytest.raises(ValueError, match="different hosts"):
-        check_one_host({**RESULTS, "load": elsewhere})
+    _, peers, rest = BLOCKS["host"]({**dict.fromkeys(RESULTS, usual), "peers": other}).split("\n- ")
+
+    assert [word in peers for word in ("different", "etcd", "scaling")] == [True, True, False]
+    assert [word in rest for word in ("different", "etcd", "scaling")] == [False, False, True]
