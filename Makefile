@@ -232,7 +232,7 @@ bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|Rab
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
-bench-busy: $(DEV)  ## compare with etcd on a busy host (about 14 minutes): ONLY=pauses|loops|idle|killed|frozen RUNS=n
+bench-busy: $(DEV)  ## compare with etcd on a busy host (about 15 minutes): ONLY=pauses|loops|idle|killed|sharers|frozen RUNS=n
 	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
 
 bench-sick: $(DEV)  ## compare with etcd while one node is sick (about 2 minutes): ONLY=leader|follower|disk RUNS=n

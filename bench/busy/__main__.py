@@ -16,7 +16,7 @@ from statistics import median
 from typing import NamedTuple, TypeVar
 
 from bench.busy import situations
-from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, QueueCluster, etcd, mufakat
+from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, QueueCluster, SharingCluster, etcd, mufakat
 from bench.busy.writers import Outcome
 from bench.program import run_program
 from bench.systems.programs import Missing
@@ -75,24 +75,36 @@ def _stability(title: str, situation: Situation, runs: int, seconds: float) -> I
     yield Row(title, cell(ours), cell(theirs), not any(each.elections or each.tally.failures for each in ours))
 
 
-def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:
-    def cell(times_ms: list[int]) -> str:
-        return f"median {median(times_ms):,.0f} ({_range(times_ms)})"
+def _times(times_ms: list[int]) -> str:
+    return f"median {median(times_ms):,.0f} ({_range(times_ms)})"
 
+
+def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:
     def measure(cluster: Cluster, *, of_leader: bool = True) -> int:
         return round(1000 * run(situations.failover_seconds(cluster, sent, of_leader=of_leader)))
 
     def row(title: str, ours: list[int], theirs: str, median_ms_max: int) -> Row:
         is_met = median(ours) <= median_ms_max if sent is signal.SIGKILL else max(ours) <= FROZEN_MS_MAX
-        return Row(title, cell(ours), theirs, is_met)
+        return Row(title, _times(ours), theirs, is_met)
 
     title = f"ms from {sent.name} of the leader to the next write"
     queue, cache, theirs = _alternate(title, runs, measure, partial(mufakat, kind=QueueCluster), mufakat, etcd)
-    yield row(f"{title}, queue", queue, cell(theirs), KILLED_MEDIAN_MS_MAX)
-    yield row(f"{title}, cache", cache, cell(theirs), CACHE_KILLED_MEDIAN_MS_MAX)
+    yield row(f"{title}, queue", queue, _times(theirs), KILLED_MEDIAN_MS_MAX)
+    yield row(f"{title}, cache", cache, _times(theirs), CACHE_KILLED_MEDIAN_MS_MAX)
     title = f"ms from {sent.name} of a follower to the next write of a cache key that it holds"
     (cache,) = _alternate(title, runs, partial(measure, of_leader=False), mufakat)
     yield row(title, cache, "-", CACHE_KILLED_MEDIAN_MS_MAX)
+
+
+def _killed_sharer(runs: int, _: float) -> Iterator[Row]:
+    def measure(cluster: Cluster, *, of_leader: bool) -> int:
+        return round(1000 * run(situations.failover_with_readers(cluster, of_leader=of_leader)))
+
+    start = partial(mufakat, kind=SharingCluster)
+    for node, of_leader in (("the leader", True), ("a follower", False)):
+        title = f"ms from SIGKILL of {node} to the next cache write, while all nodes are sharers"
+        (ours,) = _alternate(title, runs, partial(measure, of_leader=of_leader), start)
+        yield Row(title, _times(ours), "-", median(ours) <= CACHE_KILLED_MEDIAN_MS_MAX)
 
 
 def _idle(_: int, seconds: float) -> Iterator[Row]:
@@ -113,6 +125,7 @@ PARTS: dict[str, Callable[[int, float], Iterator[Row]]] = {
     "loops": partial(_stability, "40 busy loops on 2 processors, values of 200 kB", situations.with_busy_loops),
     "idle": _idle,
     "killed": partial(_failover, signal.SIGKILL),
+    "sharers": _killed_sharer,
     "frozen": partial(_failover, signal.SIGSTOP),
 }
 

@@ -66,6 +66,16 @@ class MufakatCluster(Cluster):
             fetch(address, "/cache/get", b'{"key":"%b"}' % key)
 
 
+class SharingCluster(MufakatCluster):
+    """A cache whose nodes all share every line. It needs the readers of `failover_with_readers`."""
+
+    def share(self, key: bytes) -> None:
+        super().share(key)
+        sharers = json.loads(fetch(self.addresses[0], "/cache/lines?limit=1"))["sharers"]
+        if len(sharers) < len(self.addresses):
+            raise RuntimeError(f"Not all nodes are sharers, only {sharers}. The host may be too busy.")
+
+
 class QueueCluster(MufakatCluster):
     """Writes to a queue. Unlike the cache, its new leader does not wait for the old leader's read lease."""
 

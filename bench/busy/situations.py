@@ -6,11 +6,14 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+
+import aiohttp
 
 from bench.busy.clusters import Cluster, process_at
 from bench.busy.writers import DEADLINE_SECONDS, Outcome, keep_writing, new_session, write
 from bench.cpu_time import seconds_used
+from bench.users import Address
 
 PAUSE_SECONDS, PAUSE_EVERY_SECONDS = 0.3, 2.0
 BUSY_LOOPS, PROCESSORS = 40, 2
@@ -19,6 +22,8 @@ LARGE_BYTES = 200_000
 SETTLE_SECONDS = 3
 #: During a failover, a new write starts at this interval, because an earlier write may wait for the old leader.
 ATTEMPT_SECONDS = 0.01
+#: Readers per node, and the interval of each. That is up to 400 reads per second, twice what makes a node a sharer.
+READERS, READ_SECONDS = 16, 0.04
 
 #: Spins only while the benchmark's process exists, so no loop survives it.
 _BUSY_LOOP = ("sh", "-c", "while kill -0 $PPID; do :; done")
@@ -69,6 +74,26 @@ async def failover_seconds(cluster: Cluster, sent: signal.Signals, *, of_leader:
         for each in attempts:
             each.cancel()
     return written_s[0] - began_s
+
+
+async def failover_with_readers(cluster: Cluster, *, of_leader: bool) -> float:
+    """Measures a kill like `failover_seconds`, while clients keep reading a missing key at every node."""
+
+    async def keep_reading(address: Address) -> None:
+        url = "http://{}:{}/cache/get".format(*address)
+        while True:
+            next_s = time.monotonic() + READ_SECONDS
+            with suppress(aiohttp.ClientError):
+                async with session.post(url, data=b'{"key":"missing"}') as response:
+                    await response.read()
+            await asyncio.sleep(next_s - time.monotonic())
+
+    async with new_session() as session, asyncio.TaskGroup() as tasks:
+        readers = [tasks.create_task(keep_reading(each)) for each in cluster.addresses for _ in range(READERS)]
+        seconds = await failover_seconds(cluster, signal.SIGKILL, of_leader=of_leader)
+        for each in readers:
+            each.cancel()
+    return seconds
 
 
 def idle_percents(clusters: Mapping[str, Cluster], seconds: float) -> dict[str, list[float]]:
