@@ -9,11 +9,11 @@ from functools import partial
 from tests.simulation.campaign import Outcome, report_campaign
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
-from tests.simulation.coverage import FAULTS, MEETINGS, OBSERVATIONS, SITUATIONS
+from tests.simulation.coverage import FAULTS, MEETINGS, OBSERVATIONS, SHARING, SITUATIONS
 from tests.simulation.large_commits import LARGE_COMMITS
 from tests.simulation.lost_majority import LOST_MAJORITIES, RARE_LOST_MAJORITIES
 from tests.simulation.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
-from tests.simulation.plan import FAULT_WEIGHTS, MODES, OUTSIDE_OF_LEASES, SERVICES, Plan
+from tests.simulation.plan import FAULT_WEIGHTS, MIXED, MODES, OUTSIDE_OF_LEASES, PAYLOADS, SERVICES, Plan
 from tests.simulation.planted import CORE, load_bugs
 from tests.simulation.run import Skipped, run_seed
 from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
@@ -37,15 +37,17 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--without-clients", type=_numbers, default=frozenset(), help="skip these clients")
     add("--selftest", action="store_true", help="plant each bug and check that a seed catches it")
     add("--bug", action="append", choices=load_bugs(), metavar="NAME", help="with --selftest: only this bug")
-    add("--group", choices=(*SERVICES, *MODES), help="with --selftest: search in whole nodes with it")
+    add("--group", choices=(*SERVICES, *MODES), help="run whole nodes with only this service, or in this mode")
     arguments = parser.parse_args(words)
     if arguments.seeds is not None and arguments.seeds < 1:
         parser.error("--seeds must be at least 1")
-    if (arguments.bug or arguments.group) and not arguments.selftest:
-        parser.error("--bug and --group need --selftest")
+    if arguments.bug and not arguments.selftest:
+        parser.error("--bug needs --selftest")
     chosen = [f"--{name}" for name in (*MODES, "core", "selftest") if getattr(arguments, name)]
     if len(chosen) > 1 and chosen != ["--core", "--selftest"]:
         parser.error(f"{chosen[0]} cannot be combined with {chosen[1]}")
+    if arguments.group and chosen and not arguments.selftest:
+        parser.error(f"--group cannot be combined with {chosen[0]}")
     if arguments.trace and not arguments.core:
         parser.error("--trace needs --core")
     if arguments.core and (arguments.shrink or arguments.without_faults or arguments.without_clients):
@@ -63,7 +65,7 @@ def main() -> int:
         return _selftest(arguments)
     first = 1 if arguments.seed is None else arguments.seed
     seeds = range(first, first + (arguments.seeds or 200))
-    group = next((mode for mode in MODES if getattr(arguments, mode)), "")
+    group = next((mode for mode in MODES if getattr(arguments, mode)), arguments.group or "")
     if arguments.trace:
         outcome = core.run_seed(first, trace=print)
         print(outcome.failure or f"seed {first}: clean, {outcome.events} events")
@@ -80,14 +82,16 @@ def main() -> int:
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
     common = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
     rare = (*FAULTS, *SITUATIONS, *OBSERVATIONS, *LARGE_COMMITS)
-    if arguments.payloads:
+    if group == PAYLOADS:
         common, rare = [*common, *PAYLOAD_PATHS], RARE_PAYLOAD_PATHS
         report = partial(report, majority=DELIVERIES)
+    elif group in SERVICES:
+        common, rare = [*SHARING] if group == "cache" else [], ()
     elif group:
         faults = [f"fault: {kind}" for kind in FAULT_WEIGHTS if kind not in OUTSIDE_OF_LEASES]
-        common, rare = [*faults, *(MEETINGS if arguments.mixed else (*OBSERVATIONS, *LARGE_COMMITS))], ()
+        common, rare = [*faults, *SHARING, *(MEETINGS if group == MIXED else (*OBSERVATIONS, *LARGE_COMMITS))], ()
     else:
-        common, rare = [*common, *LOST_MAJORITIES], (*rare, *RARE_LOST_MAJORITIES)
+        common, rare = [*common, *SHARING, *LOST_MAJORITIES], (*rare, *RARE_LOST_MAJORITIES)
     return report(partial(run_seed, left_out=skipped, group=group), common=common, rare=rare, seeds_per_process=1)
 
 

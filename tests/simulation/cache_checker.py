@@ -266,7 +266,9 @@ def _check_change(watch: Watch, notice: WatchEvent, known: dict[str, int]) -> It
         yield f"{where}: it was told of version {before} last, and of no gap"
     index = notice.position[0]
     right = {"write": index, "fill": notice.previous_version}.get(notice.name, 0)
-    if notice.version != right or notice.previous_version >= index:
+    # Sharers fill a line in the entry that writes it. `directory_checker` checks that no other node does.
+    may_follow_write = notice.name == "fill" and notice.position[1] > 0
+    if notice.version != right or notice.previous_version > (index if may_follow_write else index - 1):
         yield f"{where}: such a change has another version"
     known[notice.key] = notice.version
 

@@ -2,6 +2,7 @@
 
     invalidation       all nodes cache a line, one node is partitioned or frozen, and the line is changed
     old read lease     a partitioned node serves under its read lease during a leader change or a retried write
+    sharer             a key is created, changed or removed while a sharer is partitioned
     abandoned lease    clients request a fill lease (the right to compute a value) and disconnect early
     waiting readers    a reader waits at each node while another client fills the key
 
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING
 from tests.simulation.cache_clients import CacheProbe
 from tests.simulation.client import NotDone, Unknown
 from tests.simulation.disconnecting_clients import REQUEST_S, DisconnectingClient, freeze_briefly, leadership
-from tests.simulation.invalidation_scenarios import LATE_US, InvalidationScenario, OldLeaseScenario
+from tests.simulation.invalidation_scenarios import LATE_US, InvalidationScenario, OldLeaseScenario, SharerScenario
 from tests.simulation.redis_clients import every_node_serves_redis
 
 if TYPE_CHECKING:
@@ -35,6 +36,10 @@ async def old_value_is_not_served(run: Run, probe: CacheProbe) -> bool:
 
 async def old_read_leases_are_respected(run: Run, probe: CacheProbe) -> bool:
     return await _replace(OldLeaseScenario, run, probe)
+
+
+async def sharers_are_respected(run: Run, probe: CacheProbe) -> bool:
+    return not run.plan.shares or await _replace(SharerScenario, run, probe)
 
 
 async def _replace(kind: type[InvalidationScenario], run: Run, probe: CacheProbe) -> bool:
@@ -150,5 +155,5 @@ async def _read(reader: DisconnectingClient, body: dict[str, object]) -> int:
 TRIALS = (
     old_value_is_not_served, old_read_leases_are_respected, undelivered_lease_is_released, a_retry_keeps_its_lease,
     waiting_readers_get_the_value,
-    every_node_serves_redis,
+    every_node_serves_redis, sharers_are_respected,
 )  # fmt: skip

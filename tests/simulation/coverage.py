@@ -31,6 +31,12 @@ FAULTS: tuple[str, ...] = (
 OBSERVATIONS: tuple[str, ...] = (
     *(f"transactions: read by {how}" for how in READS),
     *(f"transactions: ended by a {evidence}" for evidence in ("response", "message", "key event")),
+    "sharing: several keys",
+    "sharing: several keys waited for a release",
+)
+SHARING: tuple[str, ...] = (
+    *(f"sharing: {what}" for what in ("entered", "withdrawn", "hit without a fill", "miss", "MarkUsed applied")),
+    *(f"sharing: {what} waited for a release" for what in ("hit", "miss")),
 )
 #: These show that the features of mixed seeds have met.
 MEETINGS: tuple[str, ...] = (
@@ -55,6 +61,7 @@ MEETINGS: tuple[str, ...] = (
     "mixed: key tag write of a value",
     "mixed: late job at a healthy node",
     "mixed: policy changed",
+    "mixed: used keys reported",
     "mixed: version raised among faults",
 )
 SITUATIONS: tuple[str, ...] = (

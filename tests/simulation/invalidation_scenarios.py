@@ -4,6 +4,8 @@ In `InvalidationScenario`, a node is partitioned in one of several ways, or froz
 
 In `OldLeaseScenario`, a partitioned node keeps serving under its read lease. In that time a write is retried, or
 another node becomes leader. The new leader may use another lease duration, or the holder may have been removed.
+
+In `SharerScenario`, the partitioned node holds the line, or its absence, only because it has become a sharer.
 """
 
 from __future__ import annotations
@@ -12,9 +14,11 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from mufakat_server.services.cache.replicated.commands import SetSharing
 from tests.simulation.cache_clients import CacheClient, tags_of
 from tests.simulation.client import NotDone, Unknown
 from tests.simulation.disconnecting_clients import REQUEST_S
+from tests.simulation.sharing import try_propose
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run
@@ -36,6 +40,8 @@ CHANGES: dict[str, tuple[str, ...]] = {
 LEAVES = 0.4
 #: Events that happen while the partitioned node serves under its read lease.
 MEANWHILE = ("asked twice", "another leads", "another leads", "removed, and another leads")
+#: When a sharer is withdrawn, relative to its partition.
+SHARER_LEAVES = ("never", "before", "meanwhile")
 #: Polling interval during a leadership transfer.
 LOOK_AGAIN_S = 0.005
 
@@ -191,3 +197,39 @@ class OldLeaseScenario(InvalidationScenario):
                 break
         leader.kill()
         leader.start()
+
+
+class SharerScenario(OldLeaseScenario):
+    async def run(self) -> None:
+        self._run.sharing.is_policy_paused = True
+        world, random, writer = self._run.world, self._random, self._writer
+        exists, leaves = random.random() < 0.5, random.choice(SHARER_LEAVES)
+        world.count(f"sharing: a partitioned sharer leaves {leaves}")
+        await self._set_sharing(self._apart, False)
+        writer.node = random.choice(self._others)
+        with suppress(NotDone, Unknown):
+            await writer.change_line("write" if exists else "remove", self._key)
+        for name in world.nodes:
+            await self._set_sharing(name, name == self._apart or random.random() < 0.7)
+        if leaves == "before":
+            await self._set_sharing(self._apart, False)
+        # The node must learn that all of this is released.
+        await asyncio.sleep(LOOK_S)
+        world.isolate(self._apart)
+        works = [self._look_on(self._reader, [self._apart]), self._look_on(self._other, self._others)]
+        self._works = [asyncio.create_task(each, name="a trial of the cache") for each in works]
+        if leaves == "meanwhile":
+            await self._set_sharing(self._apart, False)
+        with suppress(NotDone, Unknown):
+            await writer.change_line(random.choice(("remove", *self._changes)) if exists else "write", self._key)
+        await asyncio.sleep(LOOK_S)
+        world.mend()
+        self._is_over, self._run.sharing.is_policy_paused = True, False
+        await asyncio.gather(*self._works)
+
+    async def _set_sharing(self, name: str, is_sharing: bool) -> None:
+        """Does not wait for the release of the command."""
+        if leader := self._run.world.leader("cache"):
+            proposal = try_propose(leader.context.nodes["cache"], SetSharing(name, is_sharing))
+            leader.process.start(proposal, "a trial of the cache")
+        await asyncio.sleep(LOOK_AGAIN_S)

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from mufakat_server.common.settings.loading import load_settings
 from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.requests.flow_control import CONTENDED_QUOTA, QUOTA
+from mufakat_server.services.cache.local.sharing import WINDOW_MS
 from mufakat_server.services.protocols.redis.staging.changes import SLICE_STEPS
 from tests.simulation.busy_host import draw_load
 from tests.simulation.mixed.mix import CLIENTS as MIXED_CLIENTS
@@ -118,6 +119,8 @@ SIZES = {
     "cache.replicated.tables.kept_replies.REPLIES_BYTES_MAX": (60, None, None),
     "cache.writing.WHOLE_BYTES_MAX": (60, None, None),
 }
+#: Share of the seeds with the cache in which nodes become sharers.
+SHARING_SHARE = 0.8
 SERVICES = ("lock", "queue", "cache")
 #: In place of a service: nodes host the cache, and only the clients of `transaction_clients.py` run.
 TRANSACTIONS = "transactions"
@@ -233,6 +236,7 @@ class Plan(SimpleNamespace):
             self._keep_payloads_on_disk()
         self._draw_host(seed)
         self._draw_sickness(may_last=group not in MODES)
+        self._draw_sharing()
 
     @property
     def all_clients(self) -> int:
@@ -364,6 +368,16 @@ class Plan(SimpleNamespace):
             self.sickness, self.duration_s = random.choice(SICKNESSES), 9.0
             # A node is sick only while the others are healthy, so other faults must be rare.
             self.fault_gap_s, self.think_s = 3.0, max(self.think_s, 0.1)
+
+    def _draw_sharing(self) -> None:
+        random = Random(f"plan {self.seed}, sharing")
+        #: True if very few reads make a node a sharer. It leaves after a window without reads.
+        self.shares = "cache" in self.groups and random.random() < SHARING_SHARE
+        self.sharing_window_ms = random.choice((50, 200, 1_000)) if self.shares else WINDOW_MS
+        #: The probability that a node proposes an arbitrary `SetSharing` or `MarkUsed` at a pulse.
+        self.sharing_commands = random.choice((0.0, 0.3, 1.0, 1.0)) if self.shares else 0.0
+        if self.shares:
+            self.settings["MUFAKAT_CACHE_SHARING_READS_MIN"] = random.choice(("1", "1", "2"))
 
     def _draw_extras(self, seed: int) -> None:
         """Draws further choices from separate generators, so that adding one does not change the choices above."""

@@ -12,7 +12,7 @@ from mufakat_server.raft.health import monitor, verdict
 from mufakat_server.raft.requests import flow_control
 from mufakat_server.raft.snapshots.snapshotter import Snapshotter
 from mufakat_server.raft.transport import client
-from mufakat_server.services.cache.local import change_feed
+from mufakat_server.services.cache.local import change_feed, sharing
 from mufakat_server.services.protocols.redis.staging import changes as staging
 from mufakat_server.services.protocols.redis.writes import forwarder, writer
 from mufakat_server.services.simulation import sockets
@@ -47,6 +47,7 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
     bounds: list[tuple[Any, str, Any]] = [
         (change_feed, "HISTORY_MAX", plan.history_max),
         (change_feed, "BUFFER_MAX", plan.buffer_max),
+        (sharing, "WINDOW_MS", plan.sharing_window_ms),
         (flow_control, "QUOTA", alone_max),
         (flow_control, "CONTENDED_QUOTA", beside_max),
         (staging, "SLICE_STEPS", plan.slice_steps),

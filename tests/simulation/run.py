@@ -62,6 +62,7 @@ from tests.simulation.redis_clients import RedisCacheClient
 from tests.simulation.reduced_limits import planned_bounds
 from tests.simulation.resend_limit import entries_counted
 from tests.simulation.schedules import ScheduleClient
+from tests.simulation.sharing import SharingDriver
 from tests.simulation.shutdown_waits import BEGUN_S, begin_waits, check_waits
 from tests.simulation.transaction_clients import TransactionClient, TransactionRecord, check_transactions
 
@@ -130,6 +131,7 @@ class Run:
         self.world.on_exit = self._on_exit
         self.world.on_log = self._on_log
         self.groups = {name: CheckedGroup(self, name) for name in plan.groups}
+        self.sharing = SharingDriver(self)
         self.turns = NodeInvariants(self)
         self.lines = LockInvariants(self)
         self.world.loop.after_round = self.turns.after_round
@@ -253,6 +255,7 @@ class Run:
         check_transactions(self)
         if self.mixed:
             self.mixed.check()
+        self.sharing.checker.check()
 
     def _start_clients(self) -> None:
         plan = self.plan
@@ -457,13 +460,15 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
     # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()
-    outcome = Outcome(seed, f" --{group}" * (group in MODES) + left_out.options(), left_out=left_out)
+    option = f" --{group}" if group in MODES else f" --group {group}" * bool(group)
+    outcome = Outcome(seed, option + left_out.options(), left_out=left_out)
     run = Run(Plan(seed, group), left_out)
     world = run.world
     try:
         with (
             captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
             replicas_checked(run), large_commits_counted(world), frames_lost(run), fixed_version(), misjudged(run),
+            run.sharing.applied(),
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
         ):  # fmt: skip

@@ -195,6 +195,13 @@ def test_watcher_must_not_receive_a_change_twice() -> None:
     assert "told of (5, 0) already" in found(told=(READY, first, notice("gap", 4, 9, reason="slow")))
 
 
+def test_only_a_fill_may_follow_a_write_in_the_same_entry() -> None:
+    first = notice("write", 5, version=5)
+    assert not found(told=(READY, first, notice("fill", 5, 1, version=5, before=5)))
+    assert "another version" in found(told=(READY, notice("fill", 5, version=5, before=5)))
+    assert "another version" in found(told=(READY, first, notice("write", 5, 1, version=5, before=5)))
+
+
 def test_version_of_a_change_must_match_its_cause() -> None:
     first = notice("write", 5, version=5)
     assert "another version" in found(told=(READY, notice("write", 5, version=6)))
