@@ -1,11 +1,12 @@
-"""Upgrades real nodes of an earlier release one by one, while Redis clients write the same keys through all of them.
-"""
+"""Upgrades real nodes of an earlier release one by one, while Redis clients use the same keys through all of them."""
 
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
-from threading import Event
+from threading import Event, Lock
 
 import pytest
 import redis
@@ -40,6 +41,8 @@ WRITES = {
 }
 #: Each writer completes at least this many writes between two steps of the upgrade.
 WRITES_PER_STEP = 30
+#: The last release without sharers, 0.2.0.
+WITHOUT_SHARERS = "8ea5b5b5"
 
 
 def connect(cluster: Cluster, node_id: str) -> redis.Redis:
@@ -122,4 +125,73 @@ def test_a_rolling_upgrade_loses_and_repeats_no_redis_write(tmp_path, release):
             for key in WRITES:
                 check_writes(client, key, [each for each in writers if each.key == key])
             assert client.llen("script") == int(client.get("script runs"))
+        assert replicas_agree(cluster.ports(), "cache")
+
+
+class Counters:
+    """Clients increment a counter a few times, and then create the next one. They also read its neighbours."""
+
+    def __init__(self) -> None:
+        #: The number of replies, by node and command.
+        self.replies = Counter[tuple[str, str]]()
+        self.stale: list[str] = []
+        #: The highest value that any client has received, by the number of the counter.
+        self._seen = Counter[int]()
+        self._current = 0
+        self._lock = Lock()
+
+    def run(self, cluster: Cluster, node_id: str, command: str, is_over: Event) -> None:
+        while not is_over.wait(ASK_AGAIN_SECONDS):
+            with suppress(redis.RedisError), connect(cluster, node_id) as client:
+                while not is_over.is_set():
+                    self._send(client, node_id, command)
+
+    def _send(self, client: redis.Redis, node_id: str, command: str) -> None:
+        numbers = [self._current] if command == "INCR" else range(self._current - 2, self._current + 20)
+        seen, pipeline = [self._seen[number] for number in numbers], client.pipeline(transaction=False)
+        for number in numbers:
+            pipeline.execute_command(command, f"counter {number}")
+        values = [int(value or 0) for value in pipeline.execute()]
+        with self._lock:
+            self.replies[node_id, command] += len(values)
+            for number, least, value in zip(numbers, seen, values, strict=True):
+                if value < least:
+                    self.stale.append(f"{node_id} returned {value} for counter {number}, which was {least} before")
+                self._seen[number] = max(self._seen[number], value)
+            self._current += self._seen[self._current] >= 3
+
+    def wait_for_load(self) -> None:
+        steps = {"INCR": 100, "GET": 2_000}
+        goals = self.replies.copy() + Counter({(node_id, each): steps[each] for node_id in NODES for each in steps})
+        wait_until(lambda: all(self.replies[each] >= goals[each] for each in goals), timeout_seconds=60)
+
+
+def test_a_rolling_upgrade_gives_no_stale_read_and_enables_sharers(tmp_path):
+    check_out(WITHOUT_SHARERS, released_code := tmp_path / "old")
+    old_command, counters, is_over = (*command_of(released_code), "serve"), Counters(), Event()
+    with running_cluster(tmp_path / "home", serve_command=old_command) as old, ThreadPoolExecutor(6) as pool:
+        cluster = replace(old, surroundings=replace(old.surroundings, serve_command=(*COMMAND, "serve")))
+
+        def sharers() -> set[str]:
+            return {each for at in cluster.ports() for each in call(at, "/cache/lines?limit=1")[1].get("sharers", ())}
+
+        runs = [pool.submit(counters.run, cluster, at, each, is_over) for at in NODES for each in ("INCR", "GET")]
+        try:
+            for node_id in NODES:
+                counters.wait_for_load()
+                wait_for_load(cluster, [], RELEASES[WITHOUT_SHARERS])
+                assert not sharers()
+                stop_nodes(cluster.surroundings, [node_id])
+                cluster.start(node_id)
+            wait_for_load(cluster, [], KNOWN)
+            wait_until(lambda: sharers() == set(NODES), timeout_seconds=60)
+            counters.wait_for_load()
+        finally:
+            is_over.set()
+        for each in runs:
+            each.result()
+
+        print(f"{len(counters.stale)} stale reads; all nodes shared at version {KNOWN}; {dict(counters.replies)}")
+        assert counters.stale == []
+        wait_until(lambda: not sharers())
         assert replicas_agree(cluster.ports(), "cache")
