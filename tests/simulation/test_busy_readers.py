@@ -7,6 +7,7 @@ import pytest
 
 from tests.simulation.cache_world import cache_group
 from tests.simulation.http_requests import ask
+from tests.simulation.redis_world import connect
 
 pytestmark = pytest.mark.long
 
@@ -110,3 +111,16 @@ def test_watch_event_waits_until_no_sharer_reports_the_key_as_missing(group):
             return has_lease
 
     assert not world.run(has_lease_at_event())
+
+
+def test_pipeline_of_first_reads_needs_few_fills():
+    keys = [str(number) for number in range(150)]
+    with cache_group() as group:
+        group.put_all(keys)
+        index = group.replica().applied_index()
+
+        async def read():
+            return await (await connect(group.world.nodes["n2"])).together(*[("GET", key) for key in keys])
+
+        assert group.world.run(read()) == [b"1"] * len(keys)
+        assert group.replica().applied_index() - index < 30

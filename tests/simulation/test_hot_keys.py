@@ -73,3 +73,16 @@ def test_reads_of_all_keys_report_no_more_than_the_credit(group, monkeypatch):
 
     assert reported[0] == LINES_MAX
     assert 0 < sum(reported[1:]) <= 6 * 5
+
+
+@pytest.mark.parametrize(("evicted_first", "is_reported"), [(20, False), (2, True)])
+def test_permanent_key_is_reported_only_if_few_other_keys_are_left(group, evicted_first, is_reported):
+    group.redis("n1", ("MSET", *[word for key in keys(0, 180) for word in (key, 1)]))
+    group.put_all(keys(180, evicted_first))
+    group.world.sleep(0.3)
+
+    group.redis("n1", ("GET", "0000"))
+    group.world.sleep(0.3)
+
+    line = group.store.line("0000")
+    assert (line.touched > line.version) == is_reported

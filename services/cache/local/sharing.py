@@ -24,6 +24,8 @@ WINDOW_MS = 1_000
 CHANGES_PER_READ_MAX = 16
 #: A sharer stays until its reads are lower than needed for entering by this factor, so that it does not oscillate.
 HYSTERESIS = 4
+#: A read counts for at most this many of the pipelined commands behind it.
+DELAYED_COMMANDS_MAX = 8
 #: The leader withdraws a sharer that has not replied for this long. It would otherwise appear to hold new lines.
 SILENCE_MS_MAX = 2_000
 
@@ -68,6 +70,11 @@ class Sharing:
         if is_supported and self._is_worthwhile(self._remote_reads) and node.may_serve_locally():
             self._start_window()
             self._start(SetSharing(node.id, is_sharing=True))
+
+    def count_delayed_commands(self, count: int) -> None:
+        """Counts the commands behind a read that is no hit. A pipeline runs one read at a time, so slow fills alone
+        would never be frequent enough."""
+        self.count_remote_reads(min(count, DELAYED_COMMANDS_MAX))
 
     def _is_worthwhile(self, reads: int) -> bool:
         is_busy = 0 < self._reads_min <= reads

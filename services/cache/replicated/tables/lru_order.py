@@ -23,6 +23,8 @@ from .field_deadlines import FieldDeadlines
 RECENCY = attrgetter("touched", "key")
 #: At most `1 / NEWEST_DIVISOR` of the lines of a tier were used after its horizon.
 NEWEST_DIVISOR = 4
+#: A tier is far from its eviction while the tier before it has `1 / SHIELDING_DIVISOR` of all lines.
+SHIELDING_DIVISOR = 32
 
 
 class RecentLines:
@@ -128,10 +130,13 @@ class RecentLines:
         for tier in policy.tiers:
             if orders := [self._orders[category] for category in tier if self._orders[category].length]:
                 # Merging the orders would take too long, so each gets an equal part of the newest lines.
-                newest = sum([order.length for order in orders]) // (NEWEST_DIVISOR * len(orders))
+                length = sum([order.length for order in orders])
+                newest = length // (NEWEST_DIVISOR * len(orders))
                 horizon = max([line.touched for order in orders if (line := order.from_end(newest))])
                 for category in tier:
                     horizons[category] = horizon
+                if SHIELDING_DIVISOR * length >= self.length:
+                    break
         return horizons
 
     def next_to_evict(self, policy: Policy, spared_from: int) -> Line:

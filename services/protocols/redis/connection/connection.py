@@ -26,6 +26,7 @@ from mufakat_server.common.net.connection_usage import Usage
 from mufakat_server.common.system.runtime import settle
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.services.base.api.errors import refused
+from mufakat_server.services.cache.local.sharing import Sharing
 
 from ..client_state.output import HELD_BYTES_MAX, Output
 from ..misses import Misses
@@ -301,6 +302,8 @@ class RedisConnection(asyncio.Protocol):
                 return arguments
             read = read_of(arguments, session.database)
             if read is None or (reply := self._hits.reply_to(read)) is None:
+                if read is not None and self._parser.parsed:
+                    session.call.context.parts[Sharing].count_delayed_commands(len(self._parser.parsed))
                 return arguments
             output.replies.append(reply)
             output.reply_bytes += len(reply)
