@@ -119,7 +119,9 @@ class Coherence:
             return None
         self.shared_reads += self._node.may_serve_locally()
         self.grant_all((key,), line.version)
-        return self._held.find(key)
+        if (granted := self._held.find(key)) is not None:
+            granted.line = line
+        return granted
 
     def read_shared(self, keys: Iterable[str]) -> tuple[dict[str, Line | None], int] | None:
         """Reads keys as a sharer. Returns their lines, and the index that must be released before the response.

@@ -19,13 +19,16 @@ from mufakat_server.services.base.replicated.envelope import propose
 from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import KEYS_MAX, MarkUsed
-from ..replicated.eviction import is_nearly_full
+from ..replicated.eviction import is_fuller_than
 from ..replicated.eviction_policies import CATEGORIES
 from ..replicated.line import Line, Transition
 from ..replicated.machine import CacheMachine
 from ..replicated.store import TRANSITION_TOPIC
 from ..replicated.tables.lru_order import NEWEST_DIVISOR
 
+#: Reads are recorded, and reported, while the cache uses more than these shares of a limit. An earlier read could
+#: extend the life of a line by little.
+RECORDING_SHARE, REPORTING_SHARE = 1 / 4, 7 / 8
 #: Maximum number of unreported keys. Beyond that, the node forgets its oldest reads.
 UNREPORTED_MAX = 100_000
 #: The credit that a changed line and a pulse earn.
@@ -39,13 +42,15 @@ REVIEWS_PER_TURNOVER = 16
 #: Fewer changes do not cause a review, so that a nearly empty cache does not have one after each write.
 REVIEW_CHANGES_MIN = 32
 
+_NO_HORIZONS = [0 for _ in CATEGORIES]
+
 
 class Uses:
     """The reads of one node that the LRU order does not show yet."""
 
     def __init__(self) -> None:
         #: For each category, the highest `Line.touched` of the lines whose reads are recorded.
-        self.horizons = [0 for _ in CATEGORIES]
+        self.horizons = _NO_HORIZONS
         #: Key -> `Line.touched` at its last read, oldest read first. The lines own the strings.
         self.unreported: dict[str, int] = {}
 
@@ -89,7 +94,8 @@ class UseReporter:
         node, unreported = self._node, self._uses.unreported
         if self._reviewed_index != node.applied_index() and node.machine.has_state:
             self._reviewed_index, store = node.applied_index(), node.machine.inner.store
-            self._uses.horizons = store.lines.horizons(store.policy)
+            is_recording = is_fuller_than(store, RECORDING_SHARE)
+            self._uses.horizons = store.lines.horizons(store.policy) if is_recording else _NO_HORIZONS
             turnover = store.lines.count_next_tier(store.policy)
             self._changes_until_review = max(REVIEW_CHANGES_MIN, turnover // REVIEWS_PER_TURNOVER)
         if not unreported:
@@ -97,7 +103,7 @@ class UseReporter:
         store = node.machine.inner.store
         self._credit = min(self._credit, store.lines.length)
         # A late report ranks its keys above the values that were written since their read. So few keys may wait.
-        kept = max(store.lines.length // NEWEST_DIVISOR, self._credit if is_nearly_full(store) else 0)
+        kept = max(store.lines.length // NEWEST_DIVISOR, self._credit if self._is_report_due() else 0)
         for key in list(islice(unreported, max(0, len(unreported) - min(kept, UNREPORTED_MAX)))):
             del unreported[key]
         if not self._is_reporting and self._is_report_due():
@@ -105,8 +111,10 @@ class UseReporter:
             self._background.start("report the used keys", self._report())
 
     def _is_report_due(self) -> bool:
-        machine, has_keys = self._node.machine, bool(self._uses.unreported and self._credit)
-        return has_keys and machine.version >= MarkUsed.SINCE and is_nearly_full(machine.inner.store)
+        machine = self._node.machine
+        if not self._uses.unreported or not self._credit or machine.version < MarkUsed.SINCE:
+            return False
+        return is_fuller_than(machine.inner.store, REPORTING_SHARE)
 
     async def _report(self) -> None:
         try:

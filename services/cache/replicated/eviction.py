@@ -29,8 +29,6 @@ from .store import LineStore
 EVICTED_PER_ENTRY_MAX = 1000
 #: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
-#: The store is nearly full if less than `limit // FREE_DIVISOR` of a limit is free.
-FREE_DIVISOR = 8
 
 #: Event topic: the default policy has evicted a string that a Redis client wrote without an expiry.
 PERMANENT_EVICTED_TOPIC = "cache.permanent_evicted"
@@ -141,9 +139,10 @@ def is_over(store: LineStore, spare_bytes: int = 0, spare_lines: int = 0) -> boo
     return exceeds and store.lines.count_evictable(store.policy) > 1
 
 
-def is_nearly_full(store: LineStore) -> bool:
+def is_fuller_than(store: LineStore, share: float) -> bool:
+    """Returns whether the store uses more than this share of a limit and has a line to evict."""
     limit = store.in_force
-    return is_over(store, -(limit["bytes_max"] // FREE_DIVISOR), -(limit["lines_max"] // FREE_DIVISOR))
+    return is_over(store, int((share - 1) * limit["bytes_max"]), int((share - 1) * limit["lines_max"]))
 
 
 def _is_eviction_behind(store: LineStore) -> bool:
