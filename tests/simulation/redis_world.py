@@ -2,6 +2,7 @@
 
 import asyncio
 
+import aiohttp
 import pytest
 
 from mufakat_server.services.simulation.world import mufakat_world
@@ -33,3 +34,11 @@ async def wait_applied(leader, key):
     store = leader.context.nodes["cache"].machine.inner.store
     while store.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
         await asyncio.sleep(0.00002)
+
+
+async def once_listening(connect):
+    while True:
+        try:
+            return await connect()
+        except (aiohttp.ClientConnectorError, ConnectionRefusedError):
+            await asyncio.sleep(0.001)

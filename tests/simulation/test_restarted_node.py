@@ -12,6 +12,7 @@ import pytest
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.protocols.redis.tools import RedisClient
 from tests.simulation.plan import REDIS_PORT
+from tests.simulation.redis_world import once_listening
 
 pytestmark = pytest.mark.long
 
@@ -32,14 +33,6 @@ def world():
     with mufakat_world(seed=3, settings=SETTINGS) as world:
         yield world
         assert world.failures == []
-
-
-async def once_listening(connect):
-    while True:
-        try:
-            return await connect()
-        except (aiohttp.ClientConnectorError, ConnectionRefusedError):
-            await asyncio.sleep(0.001)
 
 
 async def request(url, body=None, headers=None):

@@ -10,10 +10,9 @@ import pytest
 
 from mufakat_server.services.cache.replicated.commands import SetSharing
 from tests.simulation.planted import Bug, planted
-from tests.simulation.redis_world import connect
+from tests.simulation.redis_world import connect, once_listening
 from tests.simulation.redis_world import world as world
 from tests.simulation.sharing import try_propose
-from tests.simulation.test_restarted_node import once_listening
 
 pytestmark = pytest.mark.long
 

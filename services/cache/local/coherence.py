@@ -58,6 +58,8 @@ class Coherence:
         self.is_sharing = False
         #: The number of reads that would have needed the leader if this node were no sharer.
         self.shared_reads = 0
+        #: The number of writes and removals of lines that this node has applied.
+        self.changed_lines = 0
         self._sharers = Sharers()
         #: The sharers have not changed after this log index.
         self._sharers_index = 0
@@ -191,6 +193,8 @@ class Coherence:
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """Updates the metrics, local lines and recent removals after this node has applied an entry."""
+        if transitions[0].cause != "fill":
+            self.changed_lines += len(transitions)
         find_held, before, after, counter, removed = self._held.find, None, None, None, []
         for transition in transitions:
             if transition.before is not transition.after:

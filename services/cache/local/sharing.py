@@ -3,7 +3,7 @@
 A sharer reads without asking the leader, but every write waits for it. So a node shares only while it has many reads.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.hooks import RESTORED_TOPIC
@@ -13,9 +13,7 @@ from mufakat_server.services.base.replicated.replica import Replica
 
 from ..replicated.commands import SetSharing
 from ..replicated.fills import SHARING_TOPIC
-from ..replicated.line import Transition
 from ..replicated.machine import CacheMachine
-from ..replicated.store import TRANSITION_TOPIC
 from .coherence import Coherence
 
 #: Reads and writes are counted in windows of this length.
@@ -39,7 +37,6 @@ class Sharing:
         self._is_proposing = False
         self._stop_reviews: Callable[[], None] | None = None
         self._start_window()
-        node.subscribe(TRANSITION_TOPIC, self._count_changes)
         node.subscribe(SHARING_TOPIC, self._on_sharers_changed)
         node.subscribe(RESTORED_TOPIC, self._on_sharers_changed)
         context.metrics.cache_sharing.watch(lambda: [((), int(node.id in self._sharers))])
@@ -52,11 +49,8 @@ class Sharing:
     def _start_window(self) -> None:
         self._window_ends_ms = self._node.unpaused_ms() + WINDOW_MS
         self._reads_before = self._coherence.shared_reads
-        self._remote_reads = self._changes = 0
-
-    def _count_changes(self, transitions: Sequence[Transition]) -> None:
-        if transitions[0].cause != "fill":
-            self._changes += len(transitions)
+        self._changes_before = self._coherence.changed_lines
+        self._remote_reads = 0
 
     def count_remote_reads(self, count: int = 1) -> None:
         """Counts read requests that need the leader. Enters if there are enough of them."""
@@ -77,8 +71,8 @@ class Sharing:
         self.count_remote_reads(min(count, DELAYED_COMMANDS_MAX))
 
     def _is_worthwhile(self, reads: int) -> bool:
-        is_busy = 0 < self._reads_min <= reads
-        return is_busy and self._changes <= CHANGES_PER_READ_MAX * reads and self._all_lines_fit()
+        changes = self._coherence.changed_lines - self._changes_before
+        return 0 < self._reads_min <= reads and changes <= CHANGES_PER_READ_MAX * reads and self._all_lines_fit()
 
     def _all_lines_fit(self) -> bool:
         """Returns False if the user has limited this node's lines to less than the cache contains."""

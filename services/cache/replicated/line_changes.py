@@ -55,7 +55,9 @@ def write(store: LineStore, context: ApplyContext, written: Iterable[Written], n
             store.by_checksum.add(key)
             store.net_added += 1
         else:
-            before, version_before = sharers.directory_of(old), old.version
+            # Hot path: most lines need no call.
+            before = old.stored_directory if old.touched >= sharers.last_entered else sharers.directory_of(old)
+            version_before = old.version
             before.lines -= 1
             if old.expires_at is not None or old.tags:
                 _unindex(store, old)

@@ -64,6 +64,9 @@ class Replica:
         self.listeners.append((topic, callback))
         return lambda: None
 
+    def applied_index(self) -> int:
+        return self.applied
+
     def now_ms(self) -> int:
         return 0
 

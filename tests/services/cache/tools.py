@@ -65,7 +65,7 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
         "late locks": list(store.late_locks),
         "lease order": list(leases.due),
         "leases": (list(leases.by_key.values()), dict(leases._invalidated), leases._forgotten_index),
-        "tags": {tag: list(tags.keys_of(tag)) for part in tags.live.parts for tag in part},
+        "tags": sorted((tag, list(tags.keys_of(tag))) for part in tags.live.parts for tag in part),
         "dead tags": [(each.tag, each.index, list(each.keys)) for each in tags.to_sweep.values()],
         "due": machine.next_due_ms(),
         "statistics": store.statistics(),
