@@ -19,7 +19,6 @@ from bench.systems import (
     READ,
     REDIS_FEW_WRITES,
     SEND,
-    SHARED_WORKS,
     WRITE,
 )
 
@@ -88,8 +87,6 @@ WANTED = {
 }  # fmt: skip
 #: All rows of that comparison. The last has no goal, because one Redis server does not replicate.
 PEER_CASES = (*WANTED, _native(REDIS_FEW_WRITES, 64))
-#: The rows that have stored results.
-PUBLISHED_CASES = [case for case in PEER_CASES if case.work not in SHARED_WORKS]
 #: Loads that all systems can sustain. The users only limit the operations that are in progress.
 FIXED_RATES = [
     _native(WRITE, 256, rate=1_000), _native(LOCK_CYCLE, 256, rate=500), _native(SEND, 256, rate=1_000),

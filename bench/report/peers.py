@@ -5,7 +5,7 @@ from statistics import median
 
 from bench.formats import number, table, with_range
 from bench.results import Point, Section
-from bench.scenarios import FIXED_RATES, OURS, PUBLISHED_CASES, SUSTAINED, WANTED, Case, of_peer
+from bench.scenarios import FIXED_RATES, OURS, PEER_CASES, SUSTAINED, WANTED, Case, of_peer
 
 #: A run has kept a fixed rate if it has completed this share of its planned operations.
 KEPT_RATE_MIN = 0.95
@@ -31,7 +31,7 @@ def ratio(section: Section, case: Case) -> float | None:
     return median(ours) / median(theirs) if ours and theirs else None
 
 
-def ratio_table(section: Section, cases: Iterable[Case] = PUBLISHED_CASES) -> str:
+def ratio_table(section: Section, cases: Iterable[Case] = PEER_CASES) -> str:
     def row(case: Case) -> list[str]:
         peer, found = of_peer(case), ratio(section, case)
         is_missed = found is not None and round(found, 2) < WANTED.get(case, 0)

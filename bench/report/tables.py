@@ -33,7 +33,7 @@ from bench.scenarios import (
     scaling_case,
 )
 from bench.sections import dataset
-from bench.systems import LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
+from bench.systems import FEW_WRITES, LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
 
 PAGES = (HERE / "README.md", HERE / "docs" / "performance.md", HERE / "docs" / "sizing.md")
 
@@ -80,9 +80,11 @@ def _paragraph(text: str) -> str:
 def _headline(results: Results) -> str:
     peers = results["peers"]
 
-    def per_second(work: str) -> str:
+    def per_second(work: str, share: float = 1) -> str:
         case = max((case for case in WANTED if case.work == work), key=lambda case: case.users)
-        return number(median(run.per_second for run in peers.runs_of(case)), 2)
+        if not (runs := peers.runs_of(case)):
+            raise ValueError(f"The runs of '{work}' are missing. Run `make bench ONLY=peers`.")
+        return number(share * median(run.per_second for run in runs), 2)
 
     def ratios(peer: str) -> str:
         found = [each for case in WANTED if of_peer(case).system == peer and (each := ratio(peers, case))]
@@ -92,7 +94,8 @@ def _headline(results: Results) -> str:
 
     return _paragraph(
         f"Three nodes and their clients on {peers.machine.processors} processors handle about {per_second(WRITE)} "
-        f"cache writes, {per_second(READ)} cache reads, {per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} "
+        f"cache writes, {per_second(FEW_WRITES, share=0.95)} cache reads (mixed with 5 % writes), "
+        f"{per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} "
         f"acknowledged messages per second over the stream. In short runs, Mufakat reaches {ratios(ETCD)} "
         f"times the rate of etcd, and {ratios(NATS)} times that of NATS JetStream "
         "([performance](docs/performance.md))."

@@ -16,7 +16,7 @@ from bench.scenarios import (
     ETCD,
     FIXED_RATES,
     NATS,
-    PUBLISHED_CASES,
+    PEER_CASES,
     RABBITMQ,
     REDIS,
     REPLICATED_REDIS,
@@ -54,7 +54,7 @@ def test_each_block_appears_once():
 
 @pytest.mark.parametrize(
     ("name", "cases"),
-    [("load", CASES), ("peers", with_peers([*PUBLISHED_CASES, *FIXED_RATES])), ("sustained", with_peers(SUSTAINED))],
+    [("load", CASES), ("peers", with_peers([*PEER_CASES, *FIXED_RATES])), ("sustained", with_peers(SUSTAINED))],
 )
 def test_the_stored_results_have_enough_runs_of_every_case(name, cases):
     assert min(len(RESULTS[name].runs_of(case)) for each in by_cluster(cases) for case in each) >= 3
