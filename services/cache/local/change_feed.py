@@ -110,6 +110,7 @@ class Watcher:
         self._waiting.clear()
         self._characters = 0
         self._gap = Gap(max(position, self.after), reason)
+        self.offered = max(self.offered, position)
         self.wake()
 
     def end(self, error: RaftError) -> None:

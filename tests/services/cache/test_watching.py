@@ -438,3 +438,12 @@ async def test_length_of_the_keys_limits_the_history_and_the_unread_changes(node
     assert (gap, change.position) == (Gap((4, 0), "slow"), (5, 0))
     assert hub.watch(key=None, prefix="", since=(1, 0)).take(10)[0].reason == "history"
     assert hub.watch(key=None, prefix="", since=(2, 0)).size == 3
+
+
+def test_gap_covers_a_change_that_is_delivered_after_it():
+    watcher = change_feed.Watcher(None, "", (1, 0))
+    watcher.report_gap((24, change_feed.LAST_NUMBER), "history")
+
+    watcher.offer(SimpleNamespace(position=(24, 0), transition=SimpleNamespace(key="k")))
+
+    assert watcher.size == 0
