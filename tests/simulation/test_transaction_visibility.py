@@ -106,3 +106,23 @@ def test_scripts_that_count_keys_and_create_a_key_run_one_after_another(world, c
         return await asyncio.gather(*(take_seats(*each) for each in enumerate(3 * [*world.nodes.values()])))
 
     assert sorted(seat for seats in world.run(run()) for seat in seats) == list(range(90))
+
+
+def test_watch_notices_a_key_that_is_created_while_its_read_waits(world):
+    """A partitioned holder delays the release of the deletion, and so the reply to `WATCH`."""
+    leader, holder, _ = roles(world)
+
+    async def run():
+        deleter, watcher, creator = [await connect(leader) for _ in range(3)]
+        await (await connect(holder))("SET", "x", "old")
+        world.isolate(holder.name)
+        for client, command in ((deleter, ("DEL", "x")), (watcher, ("WATCH", "x")), (creator, ("SET", "x", "new"))):
+            client.writer.write(said(*command))
+            await asyncio.sleep(0.02)
+        await asyncio.gather(deleter.heard(), watcher.heard(), creator.heard())
+        assert await watcher("GET", "x") == b"new"
+        await deleter("DEL", "x")
+        await watcher.together(("MULTI",), ("SET", "x", "mine"), ("EXEC",))
+        return await watcher("GET", "x")
+
+    assert world.run(run()) is None

@@ -12,6 +12,7 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.base.api.audit import result_of
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.reading import read_rows
+from mufakat_server.services.cache.replica import replica_of
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.request_limits import limits_of
 
@@ -125,12 +126,27 @@ async def watch(session: Session, arguments: Arguments) -> Any:
         new = [name for name in names if name not in watched.versions]
         if watched.size + sum(map(len, new)) > limits.data_bytes:
             raise RedisError(f"ERR {limits.exceeded('command_bytes', 'the watched keys have too many bytes')}")
-        for name, row in (await read_rows(session.call, new)).items():
-            context.parts[Watches].add(watched, name, 0 if row is None else row.version)
+        await _watch_keys(session, watched, new)
         session.watch = watched
         if len(keys) == KEYS_MAX:
             await asyncio.sleep(0)
     return OK
+
+
+async def _watch_keys(session: Session, watched: Watch, names: list[str]) -> None:
+    """A missing key may be created while its read waits, and `Watches` observes only later entries. Such a write may
+    also precede `WATCH`, if this node lagged. So the keys are read once more before the write counts as a change."""
+    node = replica_of(session.call.context)
+    for _ in range(2):
+        index = node.applied_index()
+        rows = await read_rows(session.call, names)
+        store, missing = node.machine.inner.store, [name for name, row in rows.items() if row is None]
+        if not any(store.line(name) or store.may_have_existed(name, index) for name in missing):
+            break
+    else:
+        watched.is_dirty = True
+    for name, row in rows.items():
+        session.call.context.parts[Watches].add(watched, name, 0 if row is None else row.version)
 
 
 @connection("unwatch", 1)
