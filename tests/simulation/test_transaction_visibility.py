@@ -121,8 +121,13 @@ def test_watch_notices_a_key_that_is_created_while_its_read_waits(world):
             await asyncio.sleep(0.02)
         await asyncio.gather(deleter.heard(), watcher.heard(), creator.heard())
         assert await watcher("GET", "x") == b"new"
-        await deleter("DEL", "x")
-        await watcher.together(("MULTI",), ("SET", "x", "mine"), ("EXEC",))
+        await watcher.together(("MULTI",), ("SET", "x", "mine"))
+        # The deletion precedes the transaction in the log, but is not applied when `EXEC` arrives.
+        for node in world.nodes.values():
+            node.disk.delay_s = (0.02, 0.02)
+        deleter.writer.write(said("DEL", "x"))
+        await asyncio.sleep(0.005)
+        await watcher("EXEC")
         return await watcher("GET", "x")
 
     assert world.run(run()) is None
