@@ -142,9 +142,8 @@ async def get_value(call: Call[CacheMachine], body: bodies.ReadBody) -> answers.
     missing and `wait` or `lease_ttl` is set, one caller in the cluster gets a *fill lease*, the right to compute the
     value. The other callers wait for that value.
     """
-    held = find(call, body)
-    if held is not None:
-        return answers.answer_to_hit(call, held, "get_answer", answers.get_answer_of)
+    if (hit := _get_hit(call, body)) is not None:
+        return hit
     return answers.get_answer_of(answers.noting_size(call, await read_one(call, body)))
 
 

@@ -56,7 +56,7 @@ class Coherence:
         self.uses = Uses()
         #: True if this node may read as a sharer.
         self.is_sharing = False
-        #: The number of reads that would have needed the leader if this node were no sharer.
+        #: The number of reads that did not need the leader, because this node is a sharer.
         self.shared_reads = 0
         #: The number of writes and removals of lines that this node has applied.
         self.changed_lines = 0
@@ -119,6 +119,7 @@ class Coherence:
         line = self._node.machine.inner.store.line(key)
         if line is None or line.version > self._node.released_index() or self.state_of(line) == I:
             return None
+        # Without a lease, the read still needs the leader.
         self.shared_reads += self._node.may_serve_locally()
         self.grant_all((key,), line.version)
         if (granted := self._held.find(key)) is not None:
@@ -151,7 +152,7 @@ class Coherence:
         return read is not None and read[0][key] is None and read[1] <= self._node.released_index()
 
     def shared_up_to(self, index: int) -> int:
-        """Returns the index after whose release no sharer's read misses the entries up to the applied `index`."""
+        """Returns the index whose release makes the applied entry `index` visible at all sharers."""
         return index if self._sharers.nodes else min(index, self._sharers_index)
 
     def grant(self, key: str, version: int) -> None:

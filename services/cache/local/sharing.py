@@ -20,7 +20,7 @@ from .coherence import Coherence
 WINDOW_MS = 1_000
 #: A node does not enter if the cluster changes more lines than this for each read that the node sends to the leader.
 CHANGES_PER_READ_MAX = 16
-#: A sharer stays until its reads are lower than needed for entering by this factor, so that it does not oscillate.
+#: Entering needs this many times more reads than staying, so that a node does not oscillate.
 HYSTERESIS = 4
 #: A read counts for at most this many of the pipelined commands behind it.
 DELAYED_COMMANDS_MAX = 8

@@ -38,6 +38,7 @@ class Misses:
         if context.starting or not self._node.machine.has_state or self._coherence.store.has(name):
             return None
         if self._coherence.is_sharing and self._node.may_serve_locally():
+            # A sharer needs no ReadIndex round.
             return None
         if len(key) > limits_of(context).key_bytes or (call.is_limited and not key.startswith(call.key_prefixes)):
             return None
