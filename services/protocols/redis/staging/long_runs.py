@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
 
 Result = TypeVar("Result")
+AroundSlice = Callable[[], AbstractAsyncContextManager[None]]
 
 PACED_ITEMS = 2_000
 
@@ -28,10 +29,9 @@ class Abandoned(Exception):
 
 
 class LongRun:
-    """One attempt to run a command with pauses. Each slice runs in a context from `around_slice`."""
+    """One attempt to run a command with pauses."""
 
-    def __init__(self, around_slice: Callable[[], AbstractAsyncContextManager[None]] = nullcontext) -> None:
-        self._around_slice = around_slice
+    def __init__(self) -> None:
         self._caller = getcurrent()
         self._is_abandoned = False
         self._paused_s = 0.0
@@ -62,7 +62,8 @@ class LongRun:
         if self._is_abandoned:
             raise Abandoned
 
-    async def run(self, function: Callable[[], Result]) -> Result:
+    async def run(self, function: Callable[[], Result], around_slice: AroundSlice = nullcontext) -> Result:
+        """Runs each slice of `function` in a context from `around_slice`."""
         if self._is_abandoned:
             raise Abandoned
         runner = greenlet(function)
@@ -70,7 +71,7 @@ class LongRun:
         runner.gr_context = copy_context()
         try:
             while True:
-                async with self._around_slice():
+                async with around_slice():
                     result = self._resume(runner)
                 if runner.dead:
                     return cast(Result, result)

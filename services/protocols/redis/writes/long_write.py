@@ -56,7 +56,7 @@ class LongWrite:
         self.last_index = 0
         #: The result of the entry that has failed, or that would fail.
         self.failure: WriteResult | None = None
-        self._run = LongRun(self._slice)
+        self._run = LongRun()
         #: True if the last slice has stalled this node.
         self._is_in_doubt = False
         self._turn: asyncio.Future[None] | None = None
@@ -64,7 +64,7 @@ class LongWrite:
     def start(self, interpreter: Interpreter, on_bug: Callable[[Exception], None]) -> None:
         async def run() -> None:
             try:
-                await self._run.run(lambda: self._write(interpreter))
+                await self._run.run(lambda: self._write(interpreter), self._slice)
             except Abandoned:
                 pass
             except Exception as error:
