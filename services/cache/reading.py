@@ -171,6 +171,7 @@ async def _read_shared(call: Call[CacheMachine], coherence: Coherence, keys: Seq
     if (read := coherence.read_shared(keys)) is None:
         return {}
     lines, index = read
+    coherence.shared_reads += 1
     if index > call.node().released_index():
         await wait_released(call, index)
     return lines

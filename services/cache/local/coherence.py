@@ -143,13 +143,14 @@ class Coherence:
         if not self._node.may_serve_locally():
             return None
         self.uses.record(lines.values())
-        self.shared_reads += 1
         return lines, index
 
     def is_local_miss(self, key: str) -> bool:
         """Returns whether this node may report `key` as missing right now."""
         read = self.read_shared((key,))
-        return read is not None and read[0][key] is None and read[1] <= self._node.released_index()
+        is_miss = read is not None and read[0][key] is None and read[1] <= self._node.released_index()
+        self.shared_reads += is_miss
+        return is_miss
 
     def shared_up_to(self, index: int) -> int:
         """Returns the index whose release makes the applied entry `index` visible at all sharers."""
@@ -194,8 +195,6 @@ class Coherence:
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """Updates the metrics, local lines and recent removals after this node has applied an entry."""
-        if transitions[0].cause != "fill":
-            self.changed_lines += len(transitions)
         find_held, before, after, counter, removed = self._held.find, None, None, None, []
         for transition in transitions:
             if transition.before is not transition.after:
@@ -205,9 +204,9 @@ class Coherence:
                     counter = self._counters.get((before.state_of(self.node_id), after.state_of(self.node_id)))
                 if counter is not None:
                     counter.add()
-            if find_held(transition.key) is not None and (
-                transition.version_after != transition.version_before or transition.after.state_of(self.node_id) == I
-            ):
+            is_changed = transition.version_after != transition.version_before
+            self.changed_lines += is_changed
+            if find_held(transition.key) is not None and (is_changed or transition.after.state_of(self.node_id) == I):
                 self._held.drop(transition.key)
             if not transition.version_after:
                 removed.append(hash(transition.key))

@@ -137,6 +137,17 @@ async def test_only_large_requests_are_rejected_while_the_memory_is_in_use(singl
     assert (await single.post("/cache/get", {"key": "k"}))["val"] == 1
 
 
+async def test_a_rejected_hit_of_a_stream_counts_once(single):
+    await single.post("/cache/put", {"key": "k", "val": VALUE})
+    context, socket = single.hosts["node1"], await stream_of(single)
+    await context.large_responses.take(context.large_responses.bytes_max)
+
+    await socket.send_json([[1, "cache.get", {"key": "k"}]])
+
+    assert (await socket.receive_json())[0][:2] == [1, 429]
+    assert context.metrics.served.cache_reads == 1
+
+
 async def test_a_large_frame_waits_for_memory_and_its_client_gets_pongs(single, monkeypatch):
     monkeypatch.setattr(intake, "PONG_SECONDS", 0.01)
     budget, socket = single.hosts["node1"].large_requests, await stream_of(single, autoping=False)

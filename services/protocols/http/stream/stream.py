@@ -394,7 +394,7 @@ class Stream:
         """Returns False if the request needs a task."""
         if self.context.starting or self.context.damaged:
             return False
-        began, call = perf_counter(), StreamCall(self, operation.group, asked)
+        status, began, call = 200, perf_counter(), StreamCall(self, operation.group, asked)
         try:
             answer = at_once(call, decode_body(bytes(asked.body), operation.body))
             if answer is None:
@@ -403,10 +403,11 @@ class Stream:
                 self._outbox.send_large(LargeResponse(self.context, [[asked.id, 200, answer]]))
             else:
                 self._outbox.send(encode_response(asked.id, 200, answer))
-        except Exception:
-            # The task meets the same error, and reports it.
-            return False
-        self._count(operation, 200, perf_counter() - began, is_declined=False)
+        except Exception as error:
+            refusal = to_api_error(error, operation)
+            status = refusal.status
+            self._outbox.send(encode_error(asked.id, refusal))
+        self._count(operation, status, perf_counter() - began, is_declined=False)
         return True
 
     def _handle_control(self, asked: StreamRequest) -> None:
