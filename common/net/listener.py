@@ -99,6 +99,11 @@ class Listener(web.Server):
     def open_connections(self) -> Collection[HttpConnection]:
         return self._open.keys()
 
+    def is_crowded(self, address: str) -> bool:
+        """Returns True if more than half of the connections that `address` may use are taken."""
+        limits, from_address = self.limits, self._by_address.get(address, 0)
+        return 2 * len(self._open) > limits.connections_max or 2 * from_address > limits.connections_per_address_max
+
     def __call__(self) -> HttpConnection:
         return HttpConnection(self, self.limits, self.count_refused, self._find, loop=self._loop, **self._kwargs)
 
@@ -163,6 +168,14 @@ class Listener(web.Server):
             self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
             self._timer = self._loop.call_later(aligned(self._check_seconds), self._check_all)
+
+
+def is_crowded(connection: RequestHandler) -> bool:
+    """See `Listener.is_crowded`. A plain aiohttp server has no limits."""
+    port = connection._manager
+    if not isinstance(port, Listener) or not isinstance(connection, HttpConnection):
+        return False
+    return port.is_crowded(connection.address)
 
 
 def probe_silence(sock: Any) -> None:

@@ -12,6 +12,7 @@ import pytest
 import mufakat.sync
 from tests.cluster.doc_runner import shell_for_make
 from tests.cluster.tools import COMMAND, ROOT, call, free_port_offset
+from tests.library.blocking import warm_up, without_the_loop
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -69,6 +70,15 @@ def test_export_and_import_connect_over_tls(site, tmp_path):
         subprocess.run([*COMMAND, "import", file, *node], cwd=ROOT, check=True)
 
         assert client.cache().get("moved") == 7
+
+
+def test_calls_from_the_callers_thread_use_tls(site):
+    with mufakat.sync.connect(site.url, ca=site.ca) as client:
+        client.cache().put("several records", value := "x" * 100_000)
+        warm_up(client)
+
+        with without_the_loop(client):
+            assert client.cache().get("several records") == value
 
 
 def test_client_reports_an_untrusted_certificate(site):

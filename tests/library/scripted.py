@@ -83,6 +83,8 @@ class ScriptedNode:
         self.is_released = False
         self.asked: list[ReceivedRequest] = []
         self.streams = 0
+        #: Further fields of the greeting.
+        self.greeting: dict[str, Any] = {}
         app = web.Application()
         app.router.add_get("/stream", self._stream)
         app.router.add_get("/health", self._health)
@@ -132,7 +134,7 @@ class ScriptedNode:
         greeting = {"node": "n", "nodes": self.nodes, "groups": self.groups, "version": "1"}
         greeting |= {"site": self.site} if self.is_released else {"site": self.site, "cluster": self.cluster}
         greeting["limits"] = {"frame_bytes": 1 << 20}
-        await socket.send_str(msgspec.json.encode([(0, 100, greeting)]).decode())
+        await socket.send_str(msgspec.json.encode([(0, 100, greeting | self.greeting)]).decode())
         async for frame in socket:
             if frame.type is not WSMsgType.TEXT:
                 break

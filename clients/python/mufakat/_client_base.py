@@ -87,22 +87,23 @@ class ClientBase:
             for each in tuple(holders):
                 each.on_lost()
 
-        self._calls = self._calls_to({}, on_lost)
+        #: `calls`, for a thread without the event loop.
+        self.unbound_calls: Calls = self._calls_to({}, on_lost)
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
         # A breaker's test request takes a lock, or a lease on a missing cache key. Both expire without a release.
         probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}
-        self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", probe)
+        self.cache_breaker: Breaker = Breaker(self.unbound_calls, "The cache", "cache.get", probe)
         probe = {"key": PROBE_KEY, "client_id": PROBE_KEY, "ttl": PROBE_TTL_SECONDS}
-        self.lock_breaker: Breaker = Breaker(self._calls, "The lock service", "lock.acquire", probe)
+        self.lock_breaker: Breaker = Breaker(self.unbound_calls, "The lock service", "lock.acquire", probe)
         #: The event loop that owns this state. The first call sets it.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._with_loop: AsyncGenerator[None, None] | None = None
 
     def new_calls(self) -> Calls:
         """Returns a request sender with connections of its own. Another thread may use it in its own event loop."""
-        return self._calls_to(self._calls.nodes.learned, None)
+        return self._calls_to(self.unbound_calls.nodes.learned, None)
 
     def _calls_to(self, learned: Mapping[str, str | None], on_lost: OnLost | None) -> Calls:
         nodes = Nodes(self._addresses, self._headers, self._parse_float, self._trust, on_lost, learned)
@@ -118,7 +119,7 @@ class ClientBase:
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
             self._bind_to(loop)
-        return self._calls
+        return self.unbound_calls
 
     def _bind_to(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._loop is not None:
@@ -130,7 +131,7 @@ class ClientBase:
             self._begin()
         self._loop = loop
         # `asyncio.run` closes all async generators at shutdown. This generator uses that hook to close the client.
-        self._with_loop = self._close_with_loop(self._calls)
+        self._with_loop = self._close_with_loop(self.unbound_calls)
         with suppress(StopIteration):
             self._with_loop.asend(None).send(None)
 
@@ -139,7 +140,7 @@ class ClientBase:
             yield
         finally:
             # A forked child has new `calls`, and must not close the connections of its parent.
-            if calls is self._calls and not calls.nodes.is_closed:
+            if calls is self.unbound_calls and not calls.nodes.is_closed:
                 await _wait_for_last_calls(calls)
                 await self.close()
 
@@ -235,7 +236,7 @@ _inherited: list[object] = []
 
 def _on_forked() -> None:
     for each in tuple(_clients):
-        _inherited.append((each._calls, each._with_loop))
+        _inherited.append((each.unbound_calls, each._with_loop))
         each._begin()
 
 

@@ -9,6 +9,7 @@ gevent's own objects belong to one thread's *hub*, which schedules its greenlets
 from __future__ import annotations
 
 import asyncio
+import socket
 import sys
 from _thread import RLock
 from collections.abc import Callable, Coroutine
@@ -25,6 +26,11 @@ def has_greenlets() -> bool:
     """Returns True if gevent has patched `threading`. A server may do that after this module was imported."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def has_green_sockets() -> bool:
+    """Returns True if a socket may belong to the hub of one thread, or if its wait may block other greenlets."""
+    return socket.socket.__module__.startswith(("gevent", "eventlet")) or has_greenlets()
 
 
 def original(module: str, name: str) -> Any:

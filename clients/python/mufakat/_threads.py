@@ -99,7 +99,7 @@ class Portal:
             Unavailable: the portal was stopped.
             RuntimeError: the caller is the event loop thread, which would deadlock.
         """
-        if self._is_own_thread():
+        if self.is_own_thread():
             work.close()
             raise RuntimeError(OWN_THREAD_ERROR)
         return self._wait(self.begin(work))
@@ -111,7 +111,7 @@ class Portal:
     ) -> Result:
         """Like `run`, but the coroutine can have the blocking `function` run in the caller's thread. To allow that,
         `work` receives an async wrapper of `function`. If `function` fails, so does the wrapper."""
-        if self._is_own_thread():
+        if self.is_own_thread():
             raise RuntimeError(OWN_THREAD_ERROR)
         # gevent's class works only between greenlets, and Python's class would block all of them.
         asked: SimpleQueue[asyncio.Future[Result] | None] = (queue.SimpleQueue if has_greenlets() else SimpleQueue)()
@@ -139,7 +139,7 @@ class Portal:
 
     def begin(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Starts the coroutine without waiting for it. Raises `Unavailable` if the portal was stopped."""
-        hub = Hub() if has_greenlets() and not self._is_own_thread() else None
+        hub = Hub() if has_greenlets() and not self.is_own_thread() else None
         before = _HUB.set(hub)
         try:
             with self._lock:
@@ -157,7 +157,7 @@ class Portal:
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(function, *arguments)
 
-    def _is_own_thread(self) -> bool:
+    def is_own_thread(self) -> bool:
         return asyncio._get_running_loop() is self._loop
 
     def each(self, items: AsyncGenerator[Result, None]) -> Iterator[Result]:

@@ -268,16 +268,13 @@ class Cache:
         """
         call = self._call_of(CallKey(key, tags), result_type_of(load, type), ttl, lease, required)
         with call:
-            return await self._fill(call, lambda: load(key))
+            return await Filling(self._client, call, lambda: load(key)).value()
 
     def _call_of(
         self, key: CallKey, result: ResultType, ttl: float | None, lease: float | None, required: bool
     ) -> CachedCall:
         fields = _option_fields(ttl, key.tags)
         return CachedCall(self._name(key.name), result, fields, _lease_of(lease), required, key.source)
-
-    async def _fill(self, call: CachedCall, load: Callable[[], Awaitable[Value]]) -> Value:
-        return await Filling(self._client, call, load).value()
 
     def cached(
         self,
@@ -323,7 +320,7 @@ class Cache:
                     return result.computed(await function(*args, **options)).value
                 call = self._call_of(name, result, ttl, lease, required)
                 with call:
-                    return await self._fill(call, lambda: function(*args, **options))
+                    return await Filling(self._client, call, lambda: function(*args, **options)).value()
 
             async def invalidate(*args: Any, **options: Any) -> bool:
                 name = template.name_of(args, options)

@@ -88,7 +88,9 @@ class Queue(Administering, Scheduling, Moving):
             payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
             headers=headers,
         )  # fmt: skip
-        answer = await self.client.calls.ask("queue.push", draft.body, key=key_of(key))
+        return self._sent_id(await self.client.calls.ask("queue.push", draft.body, key=key_of(key)))
+
+    def _sent_id(self, answer: Mapping[str, Any]) -> str:
         if "warning" in answer:
             logger.warning("queue %r: %s", self.name, answer["warning"])
         return str(answer["msg_id"])

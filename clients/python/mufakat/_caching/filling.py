@@ -12,15 +12,14 @@ A *fill* is one computation under a lease. A caller waits for at most two fills,
 number of callers. It waits only briefly for the second, unless the first was cancelled or its process died.
 
 A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
-from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
-A failed release is retried until it succeeds. A lease also expires, but only while the cluster has a leader.
+from old data is rejected.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -30,13 +29,15 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from .._client_base import ClientBase
+from .._connection.blocking_pool import FirstAttempt
 from .._connection.breaker import ANSWER_SECONDS
-from .._connection.calls import WAIT_SECONDS_MIN, now_s
+from .._connection.calls import now_s
 from ..errors import MufakatError, OutcomeUnknown, Refused, Unavailable, VersionMismatch
 from ..locks import DRIFT_SHARE
 from .cached_call import CachedCall
 from .renewing import LEASE_SECONDS, Renewal
 from .results import NotRestorable
+from .unused_leases import UnusedLeases
 
 #: The longest fill lease that the cluster grants, and the longest time for which a lease is renewed.
 LEASE_SECONDS_MAX = 300.0
@@ -56,7 +57,6 @@ LATE_SECONDS = 0.05
 OPTIONAL_BYTES_MAX = 4 << 20
 
 Value = TypeVar("Value")
-Result = TypeVar("Result")
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -76,15 +76,31 @@ class Lease:
     is_renewable: bool
 
 
-class Filling(Generic[Value]):
-    """Runs one `CachedCall`. `load` computes the value."""
+def uses_cache(client: ClientBase, call: CachedCall) -> bool:
+    return call.is_required or (client.cache_breaker.is_available and call.name not in client.refused_values)
 
-    def __init__(self, client: ClientBase, call: CachedCall, load: Callable[[], Awaitable[Value]]) -> None:
+
+def new_read(call: CachedCall, wait: float = 0.0) -> tuple[dict[str, Any], str]:
+    """Returns the body and the idempotency key of a request for the value or its fill lease."""
+    # The suffix makes the cluster remember a change of the source key during the computation.
+    key = token_hex(16) + ("" if call.source is None else call.source.announcement)
+    return {"key": call.name, "wait": wait, "lease_ttl": call.lease or LEASE_SECONDS}, key
+
+
+class Filling(Generic[Value]):
+    """Runs one `CachedCall`. `load` computes the value. `first` is a `new_read` that the caller has already sent."""
+
+    def __init__(
+        self, client: ClientBase, call: CachedCall, load: Callable[[], Awaitable[Value]],
+        first: FirstAttempt | None = None,
+    ) -> None:  # fmt: skip
+        self._first = first
         self._client = client
         # Read `calls` before `cache_breaker`. In a new event loop, reading `calls` creates a new circuit breaker.
         self._calls = client.calls
         self._breaker = client.cache_breaker
         self._call = call
+        self._unused = UnusedLeases(client, call)
         self._name = call.name
         self._load = load
         self._lease_seconds = call.lease or LEASE_SECONDS
@@ -108,7 +124,7 @@ class Filling(Generic[Value]):
                     break
                 await self._remove(found.version)
             elif rejected and self._failed_fills >= FAILED_FILLS_MAX:
-                self._start(self._release_lease(found.token))
+                self._unused.release(found.token)
                 break
             else:
                 value, is_final = await self._fill(found)
@@ -127,7 +143,7 @@ class Filling(Generic[Value]):
     async def _find(self) -> Hit | Lease | None:
         """Returns a hit or a granted fill lease. None means that this call does not use the cache."""
         refused = self._client.refused_values
-        if not self._is_required and (not self._breaker.is_available or self._name in refused):
+        if not uses_cache(self._client, self._call):
             return None
         wait = 0.0
         while True:
@@ -150,7 +166,7 @@ class Filling(Generic[Value]):
                 if self._is_required or refused.may_try(self._name):
                     return lease
                 # An earlier value was rejected, e.g. as too large. It is too soon to try again, so store nothing.
-                self._start(self._release_lease(lease.token))
+                self._unused.release(lease.token)
                 return None
             wait = min(WAIT_SECONDS, self._until_s - now_s())
             if wait <= 0 or self._failed_fills >= FAILED_FILLS_MAX:
@@ -166,34 +182,37 @@ class Filling(Generic[Value]):
 
     async def _read(self, wait: float) -> dict[str, Any]:
         """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
-        # The suffix makes the cluster remember a change of the source key during the computation.
-        key = token_hex(16) + ("" if self._source is None else self._source.announcement)
-        body = {"key": self._name, "wait": wait, "lease_ttl": self._lease_seconds}
+        body, key = new_read(self._call, wait)
+        first, self._first = self._first, None
+        if first is not None and first.key is not None:
+            key = first.key
         if wait and self._awaited is not None:
             body["fill"] = self._awaited
         try:
             if not wait and not self._is_required:
-                return await self._breaker.ask("cache.get", body, key=key, undo=partial(self._undo, key))
-            waiting = self._poll(body, key)
+                undo = partial(self._unused.undo, key)
+                return await self._breaker.ask("cache.get", body, key=key, undo=undo, first=first)
+            waiting = self._poll(body, key, first)
             return await (waiting if self._is_required else self._breaker.run(waiting))
         except OutcomeUnknown:
-            self._undo(key, None)
+            self._unused.undo(key, None)
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_confirmed:
                 # A node may have granted a lease and then failed. Release it now, because no response will come.
-                self._undo(key, None)
+                self._unused.undo(key, None)
             raise
 
-    async def _poll(self, body: Mapping[str, Any], key: str) -> dict[str, Any]:
+    async def _poll(self, body: Mapping[str, Any], key: str, first: FirstAttempt | None) -> dict[str, Any]:
         """Sends a read. Reports a miss if it has timed out while the event loop was blocked, as a function may do."""
         late_s = now_s() + body["wait"] + self._calls.seconds + LATE_SECONDS
         try:
-            return await self._calls.ask("cache.get", body, wait=body["wait"], key=key, undo=partial(self._undo, key))
+            undo = partial(self._unused.undo, key)
+            return await self._calls.ask("cache.get", body, wait=body["wait"], key=key, undo=undo, first=first)
         except (Unavailable, OutcomeUnknown):
             if now_s() < late_s or not self._may_repeat():
                 raise
-        self._undo(key, None)
+        self._unused.undo(key, None)
         return {"hit": False}
 
     async def _remove(self, version: int) -> None:
@@ -215,16 +234,16 @@ class Filling(Generic[Value]):
             made, value = self._in_json(await self._load())
         except BaseException as failure:
             is_cancelled = granted.is_renewable and isinstance(failure, asyncio.CancelledError)
-            self._start(self._expire_lease(lease) if is_cancelled else self._release_lease(lease))
+            (self._unused.expire if is_cancelled else self._unused.release)(lease)
             raise
         finally:
             renewal.end()
         if made is None:
-            self._start(self._release_lease(lease))
+            self._unused.release(lease)
             return value, True
         # Store in a background task, so that the caller can return before a slow put ends. A late put cannot
         # overwrite a newer value, because it needs a valid lease.
-        putting = self._start(self._put(lease, made))
+        putting = self._client.background.start(self._put(lease, made), f"mufakat fills {self._name}")
         timeout_s = ANSWER_SECONDS if self._breaker.is_available else 0.0
         await asyncio.wait({putting}, timeout=None if self._is_required else timeout_s)
         error = putting.result() if putting.done() else None
@@ -264,7 +283,7 @@ class Filling(Generic[Value]):
             return error
         except MufakatError as error:
             self._client.refused_values.on_error(self._name, error)
-            self._start(self._release_lease(lease))
+            self._unused.release(lease)
             return error
         self._client.refused_values.on_stored(self._name)
         if self._source is not None:
@@ -284,37 +303,3 @@ class Filling(Generic[Value]):
             else:
                 return
         await put(body)
-
-    # Releasing unused leases
-
-    def _undo(self, key: str, answer: Mapping[str, Any] | None) -> None:
-        """Releases the lease that a cancelled request may have got. `key` is its idempotency key, and `answer` is
-        its response, or None if the response did not arrive."""
-        if answer is None:
-            self._start(self._release_unknown_lease(key))
-        elif answer.get("lease") is not None:
-            self._start(self._release_lease(int(answer["lease"])))
-
-    async def _release_unknown_lease(self, key: str) -> None:
-        """Repeats the request with its idempotency key to learn if it got a lease, and releases that lease."""
-        answer = await self._retry("cache.get", {"key": self._name, "lease_ttl": self._lease_seconds}, key)
-        if answer.get("lease") is not None:
-            await self._release_lease(int(answer["lease"]))
-
-    async def _release_lease(self, lease: int) -> None:
-        """Releases the lease, so that the next waiting caller can compute the value."""
-        await self._retry("cache.delete", {"key": self._name, "lease": lease})
-
-    async def _expire_lease(self, lease: int) -> None:
-        """Like `_release_lease`, but tells the waiting callers that the function has not failed."""
-        await self._retry("cache.renew", {"key": self._name, "lease": lease, "lease_ttl": WAIT_SECONDS_MIN})
-
-    async def _retry(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
-        """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""
-        # A rejection is harmless: the lease may have expired, or a put may have used it just before the release.
-        with suppress(Refused, VersionMismatch):
-            return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_available)
-        return {}
-
-    def _start(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
-        return self._client.background.start(work, f"mufakat fills {self._name}")

@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
+from .blocking_pool import FirstAttempt
 from .calls import Calls, now_s
 from .link import Undo
 
@@ -85,6 +86,10 @@ class Breaker:
         """True if the group is available and no probe is in flight."""
         return self.is_available and not self._is_probe_pending
 
+    @property
+    def attempt_seconds(self) -> float:
+        return min(NODE_TIMEOUT_SECONDS, self._calls.seconds)
+
     async def wait_available(self) -> None:
         await self._available.wait()
 
@@ -96,6 +101,7 @@ class Breaker:
         changes: bool = True,
         key: str | None = None,
         undo: Undo | None = None,
+        first: FirstAttempt | None = None,
     ) -> dict[str, Any]:
         """Like `Calls.ask`, but returns or fails within a second.
 
@@ -107,7 +113,7 @@ class Breaker:
         blocks = self._begin_request()
         try:
             return await self._calls.ask(
-                operation, body, changes=changes, key=key, undo=undo, each=NODE_TIMEOUT_SECONDS
+                operation, body, changes=changes, key=key, undo=undo, each=NODE_TIMEOUT_SECONDS, first=first
             )
         except MufakatError as error:
             if _is_outage(error) and not self._is_own_fault(error, blocks):

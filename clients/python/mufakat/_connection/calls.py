@@ -23,6 +23,7 @@ from typing import Any
 
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
+from .blocking_pool import FirstAttempt
 from .link import ANSWER_SECONDS, Answer, NodeLost, Undo, Unreachable
 from .nodes import Link, Nodes
 
@@ -79,6 +80,10 @@ class Calls:
         self._idle: asyncio.Event | None = None
         self._keys = map((token_hex(8) + "-%d").__mod__, count())
 
+    def new_key(self, wait: float = 0.0) -> str:
+        """Returns an idempotency key for one call. Any thread may call this method."""
+        return (AUTOMATIC_PREFIX if wait + self.seconds <= AUTOMATIC_SECONDS_MAX else "") + next(self._keys)
+
     async def ask(
         self,
         operation: str,
@@ -90,6 +95,7 @@ class Calls:
         undo: Undo | None = None,
         each: float = inf,
         final: Container[str] = (),
+        first: FirstAttempt | None = None,
     ) -> dict[str, Any]:
         """Calls an operation and returns the response body, in which `ok` may be false.
 
@@ -101,26 +107,29 @@ class Calls:
             each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried. By
                 default, the call stays with a slow node until that node fails or is silent.
             final: error reasons that are not retried, although a later attempt might succeed.
+            first: the attempt that the caller has already made with `key`. Its time counts against the timeout.
 
         Raises:
             MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
         """
         if changes and key is None:
-            key = (AUTOMATIC_PREFIX if wait + self.seconds <= AUTOMATIC_SECONDS_MAX else "") + next(self._keys)
+            key = self.new_key(wait)
         group = operation.partition(".")[0]
         until_s = asyncio.get_running_loop().time() + wait + self.seconds
-        tried: FailedAttempt | None = None
+        tried: dict[str, Any] | FailedAttempt | None = None
         link = self.nodes.chosen(group)
         self._pending += 1
         try:
-            if link is not None and (undo is None or each < self.seconds):
+            if first is not None:
+                first.is_continued, until_s = True, until_s - first.took_s
+                tried = self._result_of(group, first.link, first.outcome, first.took_s)
+            elif link is not None and (undo is None or each < self.seconds):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
                 seconds = wait + min(each, self.seconds)
-                found = await self._try(group, link, operation, body, key, seconds, undo, wait)
-                if not isinstance(found, FailedAttempt):
-                    return found
-                tried = found
+                tried = await self._try(group, link, operation, body, key, seconds, undo, wait)
+            if isinstance(tried, dict):
+                return tried
             return await self._retry(operation, body, group, wait, key, undo, each, final, tried, until_s)
         finally:
             self._pending -= 1
@@ -229,9 +238,16 @@ class Calls:
             answer = await link.ask(operation, body, key, seconds, undo, wait)
         except NodeLost as lost:
             return self.on_lost(group, link, lost)
-        if answer.status == 200:
-            return answer.body
-        return replace(self.classify(group, link, answer), took_s=min(now_s() - began_s, ANSWER_SECONDS))
+        return answer.body if answer.status == 200 else self._result_of(group, link, answer, now_s() - began_s)
+
+    def _result_of(
+        self, group: str, link: Link, outcome: Answer | NodeLost, took_s: float
+    ) -> dict[str, Any] | FailedAttempt:
+        if isinstance(outcome, NodeLost):
+            return self.on_lost(group, link, outcome)
+        if outcome.status == 200:
+            return outcome.body
+        return replace(self.classify(group, link, outcome), took_s=min(took_s, ANSWER_SECONDS))
 
     def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
         self.nodes.avoid(group, link)
@@ -267,12 +283,15 @@ def _last_error(
 ) -> MufakatError:
     """Returns the error of a call that has used up its time."""
     if is_unknown:
-        cause = "" if no_majority is None else f" {no_majority.error}"
-        return OutcomeUnknown(
-            f"The outcome of `{operation}` is unknown: it may have been executed, or may still be. "
-            f"Check the state before you repeat it.{cause}",
-            reason="outcome_unknown",
-        )
+        return outcome_unknown(operation, "" if no_majority is None else f" {no_majority.error}")
     if tried is None:
         return Unavailable(f"No node of `{operation.partition('.')[0]}` can be reached (timed out).")
     return tried.error if tried.error.reason or no_majority is None else no_majority.error
+
+
+def outcome_unknown(operation: str, cause: str = "") -> OutcomeUnknown:
+    return OutcomeUnknown(
+        f"The outcome of `{operation}` is unknown: it may have been executed, or may still be. "
+        f"Check the state before you repeat it.{cause}",
+        reason="outcome_unknown",
+    )

@@ -24,8 +24,9 @@ from aiohttp import ClientSession, WSServerHandshakeError
 
 from ..backoff import Backoff
 from ..errors import Refused
+from .blocking_pool import BlockingPool
 from .http import HttpLink, Sessions, is_healthy, open_http
-from .link import OnLost, ParseFloat, Unreachable
+from .link import OnLost, ParseFloat, Reader, Unreachable
 from .other_clusters import OtherCluster, check_cluster
 from .sessions import open_polling_session, open_session
 from .websocket import NoWebSocket, WebSocketLink, open_websocket
@@ -59,6 +60,7 @@ class Node:
     #: The groups that the node hosts. None means not known yet.
     groups: frozenset[str] | None = None
     link: Link | None = None
+    pool: BlockingPool | None = None
     #: The connection attempt in progress.
     connecting: asyncio.Task[Node] | None = None
     #: Until this time, other nodes are tried first.
@@ -115,6 +117,11 @@ class Nodes:
             self.avoid(group, node.link)
             return None
         return node.link
+
+    def pool_of(self, group: str) -> BlockingPool | None:
+        """Returns the blocking sockets of the group's current node. Any thread may call this method."""
+        node = self._chosen.get(group)
+        return None if node is None else node.pool
 
     async def find(self, group: str) -> Link:
         """Chooses a node for the group and connects to it.
@@ -307,7 +314,9 @@ class Nodes:
             except Unreachable:
                 node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
                 raise
-            node.link, node.groups = link, link.groups
+            node.link, node.groups, node.pool = link, link.groups, None
+            if isinstance(link, WebSocketLink) and link.reports_crowding and link.peer:
+                node.pool = BlockingPool(link, self._headers, Reader(self._parse_float))
             self.learn(link, link.site)
         return node
 

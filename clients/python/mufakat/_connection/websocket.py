@@ -105,10 +105,14 @@ class WebSocketLink:
         #: True if the node has asked its clients to use another node.
         self.is_sick: bool = bool(greeting.get("sick"))
         self._on_health = on_health
-        self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
-        self._cache_frame_bytes_max = int(greeting["limits"].get("cache_frame_bytes", self._frame_bytes_max))
+        self.frame_bytes_max: int = int(greeting["limits"]["frame_bytes"])
+        self._cache_frame_bytes_max = int(greeting["limits"].get("cache_frame_bytes", self.frame_bytes_max))
         #: False for an older node, which would close the connection if a request had the option `timeout_ms`.
         self._sends_timeouts = "timeout_ms" in greeting["limits"]
+        #: False for an older node, which cannot say whether it has connections to spare.
+        self.reports_crowding: bool = "crowded" in greeting
+        self.peer: Any = socket.get_extra_info("peername")
+        self.tls: Any = socket.get_extra_info("sslcontext")
         self._loop = asyncio.get_running_loop()
         self._socket = socket
         self._read_frame = Reader(parse_float).frame
@@ -216,6 +220,9 @@ class WebSocketLink:
         assert self._closing is not None, "`_end` has started the close"
         await asyncio.wait({self._reading, self._closing})
 
+    async def wait_closed(self, seconds: float) -> None:
+        await asyncio.wait({self._reading}, timeout=seconds)
+
     def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
         """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""
         if self._large.pop(number, None) is not None:
@@ -240,14 +247,14 @@ class WebSocketLink:
     # Socket I/O
 
     def _send(self, number: int, data: bytes, *, may_be_large: bool = False) -> None:
-        bytes_max = self._cache_frame_bytes_max if may_be_large else self._frame_bytes_max
+        bytes_max = self._cache_frame_bytes_max if may_be_large else self.frame_bytes_max
         if len(data) + 2 > bytes_max:
             detail = f"The request has {len(data)} bytes, but the limit is {bytes_max}; send less data."
             if may_be_large:
                 detail += " The limit depends on MUFAKAT_CACHE_VALUE_BYTES_MAX and MUFAKAT_CACHE_COMMAND_BYTES_MAX."
             self._answer(number, 413, {"ok": False, "reason": "too_large", "detail": detail})
             return
-        if len(data) + 2 > self._frame_bytes_max:
+        if len(data) + 2 > self.frame_bytes_max:
             self._large[number] = data
         else:
             self._outgoing.append(data)
@@ -274,7 +281,7 @@ class WebSocketLink:
         size = 2
         for count, data in enumerate(self._outgoing):
             size += len(data) + 1
-            if size > self._frame_bytes_max and count:
+            if size > self.frame_bytes_max and count:
                 break
         else:
             count = len(self._outgoing)

@@ -3,18 +3,37 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar, cast, overload
+
+import msgspec
 
 from .. import caches
 from .._arguments import several
 from .._caching.cached_call import CachedCall
+from .._caching.filling import Filling, new_read, uses_cache
 from .._caching.key_templates import CallKey, KeyTemplate
 from .._caching.results import result_type_of
+from .._caching.unused_leases import UnusedLeases
+from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
 from ..caches import Caching, Change, Versioned, check_kept
+from ..errors import Unavailable
+from .calls import BlockingCalls, finished
 
 Value = TypeVar("Value")
+
+
+class _BlockingCache(caches.Cache):
+    """A cache whose requests block, so that `finished` can run its simple methods."""
+
+    def __init__(self, cache: caches.Cache, calls: BlockingCalls) -> None:
+        super().__init__(cache._client, cache._prefix)
+        self._calls = calls
+
+    async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
+        return self._calls.ask(operation, body, changes=changes)
 
 
 class Cache:
@@ -23,6 +42,9 @@ class Cache:
     def __init__(self, portal: Portal, cache: caches.Cache) -> None:
         self._portal = portal
         self._cache = cache
+        self._client = cache._client
+        self._calls = BlockingCalls(portal, self._client)
+        self._blocking = _BlockingCache(cache, self._calls)
 
     @overload
     def get(self, key: str) -> Any: ...
@@ -32,7 +54,7 @@ class Cache:
 
     def get(self, key: str, *, type: Any = Any) -> Any:
         """Returns the value, or None if the key is absent."""
-        return self._portal.run(self._cache.get(key, type=type))
+        return finished(self._blocking.get(key, type=type))
 
     @overload
     def get_versioned(self, key: str) -> Versioned[Any]: ...
@@ -42,11 +64,11 @@ class Cache:
 
     def get_versioned(self, key: str, *, type: Any = Any) -> Versioned[Any]:
         """Returns the value and its version. An absent key has None and the version 0."""
-        return self._portal.run(self._cache.get_versioned(key, type=type))
+        return finished(self._blocking.get_versioned(key, type=type))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Returns a dict of the keys that exist and their values."""
-        return self._portal.run(self._cache.get_many([*several(keys, "keys")]))
+        return finished(self._blocking.get_many(keys))
 
     def put(
         self,
@@ -58,11 +80,11 @@ class Cache:
         if_version: int | None = None,
     ) -> int:
         """Writes a value and returns its version. After this call, no node serves the previous value."""
-        return self._portal.run(self._cache.put(key, value, ttl=ttl, tags=tags, if_version=if_version))
+        return finished(self._blocking.put(key, value, ttl=ttl, tags=tags, if_version=if_version))
 
     def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()) -> None:
         """Writes several values, given as a mapping from key to value."""
-        self._portal.run(self._cache.put_many(values, ttl=ttl, tags=tags))
+        finished(self._blocking.put_many(values, ttl=ttl, tags=tags))
 
     def commit(
         self,
@@ -74,10 +96,7 @@ class Cache:
         tags: Sequence[str] = (),
     ) -> int:
         """Writes `values` and deletes the keys in `delete` atomically. Returns the version of the written values."""
-        removed = [*several(delete, "delete")]
-        return self._portal.run(
-            self._cache.commit(values, delete=removed, if_versions=if_versions, ttl=ttl, tags=tags)
-        )
+        return finished(self._blocking.commit(values, delete=delete, if_versions=if_versions, ttl=ttl, tags=tags))
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Deletes several keys. The deletions are not atomic."""
@@ -85,15 +104,15 @@ class Cache:
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key. Returns False if the key was absent and no value had its key tag."""
-        return self._portal.run(self._cache.delete(key, if_version=if_version))
+        return finished(self._blocking.delete(key, if_version=if_version))
 
     def incr(self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None) -> int:
         """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
-        return self._portal.run(self._cache.incr(key, by, ttl=ttl, initial_ttl=initial_ttl))
+        return finished(self._blocking.incr(key, by, ttl=ttl, initial_ttl=initial_ttl))
 
     def invalidate(self, tag: str) -> int:
         """Deletes all values with this tag, even outside this object's key prefix. Returns their number."""
-        return self._portal.run(self._cache.invalidate(tag))
+        return finished(self._blocking.invalidate(tag))
 
     def get_or_set(
         self,
@@ -111,11 +130,43 @@ class Cache:
         return self._fill(call, lambda: load(key))
 
     def _fill(self, call: CachedCall, load: Callable[[], Value]) -> Value:
+        first = self._read_here(call) if uses_cache(self._client, call) else None
+        if first is not None and (found := first.result) is not None and found["hit"]:
+            with suppress(msgspec.ValidationError):
+                return cast(Value, call.result.restore(found["val"]))
         if self._portal.is_stopped and not call.is_required:
             # The client is closed, so compute the value without caching it, as if the cluster were unavailable.
             return cast(Value, call.result.computed(load()).value)
-        with call:
-            return self._portal.run_with(lambda ask: self._cache._fill(call, ask), load)
+
+        async def fill(ask: Callable[[], Awaitable[Value]]) -> Value:
+            return await Filling(self._client, call, ask, first).value()
+
+        try:
+            with call:
+                return self._portal.run_with(fill, load)
+        finally:
+            if first is not None and first.key is not None and not first.is_continued:
+                self._abandon(call, first.key)
+
+    def _read_here(self, call: CachedCall) -> FirstAttempt | None:
+        client, (body, key) = self._client, new_read(call)
+        seconds = client.unbound_calls.seconds if call.is_required else client.cache_breaker.attempt_seconds
+        try:
+            return self._calls.attempt("cache.get", body, key, seconds)
+        except UnicodeEncodeError:
+            return None
+        except BaseException:
+            self._abandon(call, key)
+            raise
+
+    def _abandon(self, call: CachedCall, key: str) -> None:
+        """Releases the fill lease that the read with this idempotency key may have got."""
+
+        async def undo() -> None:
+            UnusedLeases(self._client, call).undo(key, None)
+
+        with suppress(Unavailable):
+            self._portal.begin(undo())
 
     def cached(
         self,

@@ -10,7 +10,7 @@ from typing import Any, Generic, ParamSpec, overload
 
 import mufakat
 
-from .._arguments import several
+from .._arguments import key_of, several
 from .._sweeps import Progress
 from .._threads import Portal
 from ..backoff import Backoff
@@ -19,6 +19,7 @@ from ..moves import Move
 from ..queue_admin import DeadLetter
 from ..queues import Dedup, Worker
 from ..schedules import Missed, Schedule
+from .calls import BlockingCalls
 
 Arguments = ParamSpec("Arguments")
 
@@ -107,6 +108,7 @@ class Queue:
         self.dead: DeadLetters = DeadLetters(portal, queue.dead)
         self._portal = portal
         self._queue = queue
+        self._calls = BlockingCalls(portal, queue.client)
 
     def send(
         self,
@@ -123,19 +125,11 @@ class Queue:
         headers: Mapping[str, Any] | None = None,
     ) -> str:
         """Enqueues a message. Returns its id, or the id of the existing message with the same `dedup_id`."""
-        sending = self._queue.send(
-            payload,
-            key=key,
-            delay=delay,
-            at=at,
-            priority=priority,
-            ttl=ttl,
-            group=group,
-            dedup_id=dedup_id,
-            dedup=dedup,
+        draft = self.draft(
+            payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
             headers=headers,
-        )
-        return self._portal.run(sending)
+        )  # fmt: skip
+        return self._queue._sent_id(self._calls.ask("queue.push", draft.body, key=key_of(key)))
 
     def send_many(
         self,

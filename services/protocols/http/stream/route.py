@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.net.http_connection import usage_of
+from mufakat_server.common.net.listener import is_crowded
 from mufakat_server.common.settings.tokens import Token
 from mufakat_server.services.base.api.access import check_role
 from mufakat_server.services.base.api.advertising import site_for
@@ -74,6 +75,8 @@ class Greeting(Struct):
     cluster: str | None
     #: The cause, if this node is sick and its clients should use another node.
     sick: str | None
+    #: True if more than half of a connection limit is used. A client should then keep only the streams that it needs.
+    crowded: bool
 
 
 class Streams:
@@ -120,7 +123,7 @@ class Streams:
         stream = Stream(self._context, request, socket, token, self._find, asked_from)
         self._streams[stream] = wants_notices
         try:
-            await stream.run(self._greeting(token, stream.authority))
+            await stream.run(self._greeting(token, stream.authority, is_crowded(request.protocol)))
         finally:
             del self._streams[stream]
         return socket
@@ -132,7 +135,7 @@ class Streams:
                 if wants_notices:
                     stream.notify({"sick": self._sick_cause})
 
-    def _greeting(self, token: Token | None, authority: str) -> Greeting:
+    def _greeting(self, token: Token | None, authority: str, crowded: bool) -> Greeting:
         settings = self._context.settings
         nodes = tuple(nodes_of(self._context))
         role = None if token is None else token.role
@@ -140,7 +143,7 @@ class Streams:
         site, id = site_for(settings, authority), self._context.reported_cluster_id
         return Greeting(
             settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id,
-            self._sick_cause,
+            self._sick_cause, crowded,
         )  # fmt: skip
 
     def _socket(self, request: web.Request) -> web.WebSocketResponse:

@@ -1,0 +1,150 @@
+"""Keeps a few blocking sockets beside one link, for the threads of a busy sync client.
+
+Only speed depends on these sockets. A call never waits for one: if none is idle, the call uses the link. The link's
+event loop opens and retires the sockets. A socket belongs to whoever removes it from the idle list, which is atomic.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from .._encoding import encode
+from .._system_threads import in_new_thread
+from ..backoff import Backoff
+from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
+from .link import Answer, NodeLost, Reader, timeout_ms
+from .websocket import WebSocketLink
+
+#: Maximum number of sockets beside one link. More threads gain more from sharing the link's frames.
+SOCKETS_MAX = 4
+#: A socket is opened after this many calls have found no idle one. A short script thus needs only the link.
+CALLS_MIN = 20
+#: A socket is closed after this time, so that an idle client or a crowded node does not keep it.
+LIFE_SECONDS = 60.0
+#: Delay after a socket could not be opened.
+BETWEEN_FAILURES = Backoff(first=0.5, factor=2.0, longest=LIFE_SECONDS, jitter=0.5)
+
+
+@dataclass(slots=True)
+class FirstAttempt:
+    """An attempt that the caller's thread has made. `Calls.ask` can continue the call from there."""
+
+    link: WebSocketLink
+    key: str | None
+    outcome: Answer | NodeLost
+    took_s: float
+    is_continued: bool = False
+
+    @property
+    def result(self) -> dict[str, Any] | None:
+        """The body of a successful response."""
+        return self.outcome.body if isinstance(self.outcome, Answer) and self.outcome.status == 200 else None
+
+
+class BlockingPool:
+    def __init__(self, link: WebSocketLink, headers: Mapping[str, str], reader: Reader) -> None:
+        self._link = link
+        self._headers = headers
+        self._reader = reader
+        self._bytes_max = min(REQUEST_BYTES_MAX, link.frame_bytes_max)
+        self._loop = asyncio.get_running_loop()
+        self._process = os.getpid()
+        self._idle: list[BlockingSocket] = []
+        #: One task for each socket. It outlasts a broken socket, which limits the rate of new connections.
+        self._keepers: set[asyncio.Task[None]] = set()
+        self._is_opening = False
+        self._unserved_calls = self._failures = 0
+
+    def attempt(
+        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float
+    ) -> FirstAttempt | None:
+        """Sends a request, and blocks until its outcome is known. Returns None if the request was not sent."""
+        # A C program may fork without running Python's handlers. Two processes would then swap their responses.
+        if not self._link.is_open or os.getpid() != self._process:
+            return None
+        try:
+            socket = self._idle.pop()
+        except IndexError:
+            self._count_unserved()
+            return None
+        is_reusable = True
+        try:
+            options = {"idempotency_key": key, "timeout_ms": timeout_ms(seconds)}
+            frame = encode([(REQUEST_ID, operation, body, options)])
+            if len(frame) > self._bytes_max:
+                return None
+            # After an interruption such as Ctrl-C, the next request would get the response to this one.
+            is_reusable = False
+            if not socket.is_intact():
+                return None
+            answer = socket.ask(frame, seconds)
+            is_reusable = True
+            return FirstAttempt(self._link, key, answer, socket.waited_s)
+        except NodeLost as lost:
+            return FirstAttempt(self._link, key, lost, socket.waited_s)
+        finally:
+            if is_reusable:
+                self._offer(socket)
+            else:
+                socket.close()
+
+    def _offer(self, socket: BlockingSocket) -> None:
+        self._idle.append(socket)
+        if not socket.is_wanted:
+            self._retire(socket)
+
+    def _retire(self, socket: BlockingSocket) -> None:
+        """Closes the socket if it is idle. Otherwise the next `_offer` does."""
+        socket.is_wanted = False
+        with suppress(ValueError):
+            self._idle.remove(socket)
+            socket.close()
+
+    def _count_unserved(self) -> None:
+        if not self._is_opening and len(self._keepers) < SOCKETS_MAX:
+            self._unserved_calls += 1
+            if self._unserved_calls >= CALLS_MIN:
+                self._unserved_calls = 0
+                # RuntimeError means that the event loop is closed.
+                with suppress(RuntimeError):
+                    self._loop.call_soon_threadsafe(self._grow)
+
+    def _grow(self) -> None:
+        if self._link.is_open and not self._is_opening and len(self._keepers) < SOCKETS_MAX:
+            self._is_opening = True
+            task = asyncio.create_task(self._keep_socket(), name=f"mufakat keeps a socket to {self._link.address}")
+            self._keepers.add(task)
+            task.add_done_callback(self._keepers.discard)
+
+    async def _keep_socket(self) -> None:
+        socket = None
+        try:
+            socket = BlockingSocket(self._link, self._reader)
+            await in_new_thread(lambda: self._open(socket), "mufakat connects")
+            self._is_opening, self._failures = False, 0
+            await self._link.wait_closed(LIFE_SECONDS)
+        except (OSError, ValueError, RuntimeError, NodeLost):
+            self._failures += 1
+            await self._link.wait_closed(BETWEEN_FAILURES.delay(self._failures))
+            self._is_opening = False
+        finally:
+            if socket is not None:
+                self._retire(socket)
+
+    def _open(self, socket: BlockingSocket) -> None:
+        link = self._link
+        try:
+            greeting = socket.open(self._headers)
+            # A load balancer may choose another node, whose health and groups the link does not report.
+            is_same = greeting.get("node") == link.node and link.cluster in (None, greeting.get("cluster"))
+            if not is_same or greeting.get("crowded", True):
+                raise NodeLost(f"{link.address} leads to another node, or has no connection to spare")
+        except BaseException:
+            socket.close()
+            raise
+        self._offer(socket)

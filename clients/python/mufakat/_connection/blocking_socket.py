@@ -1,0 +1,198 @@
+"""A WebSocket (RFC 6455) that carries one short request at a time, in the thread of its caller.
+
+aiohttp's client needs an event loop, and passing a call to the loop's thread takes longer than a cache hit.
+This socket detects a silent node as `WebSocketLink` does. Closing it cancels its request.
+"""
+
+from __future__ import annotations
+
+import os
+import selectors
+import socket
+import ssl
+import sys
+from base64 import b64encode
+from collections.abc import Mapping
+from contextlib import suppress
+from time import monotonic
+from typing import Any
+from urllib.parse import urlsplit
+from weakref import WeakSet
+
+import msgspec
+
+from .link import Answer, NodeLost, Reader
+from .websocket import CHECK_SECONDS, CONNECT_SECONDS, PING_SECONDS, SILENT_SECONDS, SOCKET_ID, WebSocketLink
+
+#: Only one request is pending, so all have the same id.
+REQUEST_ID = 1
+#: A request of this size always fits in the empty send buffer, so sending never waits.
+REQUEST_BYTES_MAX = 16 << 10
+SEND_BUFFER_BYTES = 8 * REQUEST_BYTES_MAX
+#: More than a TLS record, so that no decrypted data stays behind where the selector cannot see it.
+READ_BYTES = 64 << 10
+
+_CONTINUATION, _TEXT, _CLOSE, _PING, _PONG = 0, 1, 8, 9, 10
+_FINAL = _MASKED = 0x80
+_NORMAL_CLOSURE = (1000).to_bytes(2)
+#: The number of further length bytes, by the length field of a frame.
+_LENGTH_BYTES = {126: 2, 127: 8}
+#: `select` fails for descriptors above 1023, except on Windows, which has no `poll`.
+_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+
+class BlockingSocket:
+    """A further connection to the server of `link`. After an exception of any method, it must be closed."""
+
+    def __init__(self, link: WebSocketLink, reader: Reader) -> None:
+        self._link = link
+        self._read_frame = reader.frame
+        self._socket = socket.socket(socket.AF_INET6 if ":" in link.peer[0] else socket.AF_INET)
+        self._selector = _Selector()
+        self._received = bytearray()
+        self._fragments: list[bytearray] = []
+        #: The time that the last request has waited. Pauses of this process do not count, so they fail no request.
+        self.waited_s: float = 0.0
+        #: False once the socket must get no further request.
+        self.is_wanted: bool = True
+        _sockets.add(self)
+
+    def open(self, headers: Mapping[str, str]) -> dict[str, Any]:
+        """Connects, and returns the node's greeting. Raises `OSError`, `ValueError` or `NodeLost`."""
+        link, url = self._link, urlsplit(self._link.address)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        self._socket.settimeout(CONNECT_SECONDS)
+        self._socket.connect(link.peer)
+        if url.scheme == "https":
+            self._socket = link.tls.wrap_socket(self._socket, server_hostname=(url.hostname or "").rstrip("."))
+        self._socket.setblocking(False)
+        self._selector.register(self._socket, selectors.EVENT_READ)
+        fields = {
+            **headers, "Host": url.netloc.rpartition("@")[2], "Connection": "Upgrade", "Upgrade": "websocket",
+            "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": b64encode(os.urandom(16)).decode(),
+        }  # fmt: skip
+        self._socket.sendall("\r\n".join(["GET /stream HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]).encode())
+        while b"\r\n\r\n" not in self._received and self.waited_s < CONNECT_SECONDS:
+            self._receive(CHECK_SECONDS)
+        head, _, self._received = self._received.partition(b"\r\n\r\n")
+        if not head.startswith(b"HTTP/1.1 101"):
+            raise self._lost("the WebSocket was not accepted")
+        return self._wait_for_answer(SOCKET_ID, CONNECT_SECONDS).body
+
+    def is_intact(self) -> bool:
+        """Returns False if the other side has closed this idle socket. A request would get an unknown outcome."""
+        try:
+            while self._receive(0):
+                if self._take_message() is not None:
+                    return False
+        except NodeLost:
+            return False
+        return True
+
+    def ask(self, frame: bytes, seconds: float) -> Answer:
+        """Sends a frame with one request, and returns the response. Raises `NodeLost`."""
+        self.waited_s = 0.0
+        self._send(_TEXT, frame)
+        return self._wait_for_answer(REQUEST_ID, seconds)
+
+    def close(self) -> None:
+        self.is_wanted = False
+        with suppress(OSError):
+            self._socket.send(_frame_of(_CLOSE, _NORMAL_CLOSURE))
+        self._socket.close()
+
+    def _wait_for_answer(self, expected_id: int, seconds: float) -> Answer:
+        heard_s = self.waited_s
+        while not self._received or (message := self._take_message()) is None:
+            if self.waited_s >= seconds:
+                raise NodeLost(f"{self._link.address} did not respond in time")
+            if self._receive(min(CHECK_SECONDS, seconds - self.waited_s)):
+                heard_s = self.waited_s
+            elif not self._link.is_open:
+                raise self._lost("the connection was closed")
+            elif self.waited_s - heard_s >= SILENT_SECONDS:
+                raise self._lost(f"the node has been silent for {SILENT_SECONDS:.0f} s")
+            elif self.waited_s - heard_s >= PING_SECONDS:
+                self._send(_PING, b"")
+        try:
+            ((number, status, body),) = self._read_frame(message)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise self._lost(f"the connection broke: {error}") from error
+        if number != expected_id:
+            raise self._lost("the node has rejected the frame")
+        return Answer(status, body)
+
+    def _send(self, opcode: int, payload: bytes) -> None:
+        try:
+            self._socket.sendall(_frame_of(opcode, payload))
+        except OSError as error:
+            raise self._translated(error) from None
+
+    def _receive(self, seconds: float) -> bool:
+        """Reads into the buffer. Returns False if nothing arrives in time."""
+        began_s = monotonic()
+        if not self._selector.select(seconds):
+            self.waited_s += seconds
+            return False
+        self.waited_s += min(monotonic() - began_s, seconds)
+        try:
+            data = self._socket.recv(READ_BYTES)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return True
+        except OSError as error:
+            raise self._translated(error) from None
+        if not data:
+            raise self._lost("the node closed the connection")
+        self._received += data
+        return True
+
+    def _take_message(self) -> bytes | None:
+        """Removes frames from the buffer until a message is complete. Returns None if it is still incomplete."""
+        received = self._received
+        while len(received) >= 2:
+            first, size = received[0], received[1]
+            start = 2 + _LENGTH_BYTES.get(size, 0)
+            end = start + (size if start == 2 else int.from_bytes(received[2:start]))
+            if len(received) < end:
+                break
+            opcode, payload = first & ~_FINAL, received[start:end]
+            del received[:end]
+            if opcode in (_TEXT, _CONTINUATION):
+                self._fragments.append(payload)
+                if first & _FINAL:
+                    fragments, self._fragments = self._fragments, []
+                    return b"".join(fragments)
+            elif opcode == _PING:
+                self._send(_PONG, bytes(payload))
+            elif opcode != _PONG:
+                raise self._lost("the node closed the connection")
+        return None
+
+    def _translated(self, error: OSError) -> Exception:
+        # An error without a number comes from a signal handler of the program, which often raises `TimeoutError`.
+        return error if error.errno is None else self._lost(f"the connection broke: {error}")
+
+    def _lost(self, why: str) -> NodeLost:
+        return NodeLost(f"{self._link.address}: {why}")
+
+
+def _frame_of(opcode: int, payload: bytes) -> bytes:
+    """Returns a masked frame. The payload must be shorter than 64 KiB."""
+    size, mask = len(payload), os.urandom(4)
+    length = (size | _MASKED,) if size < 126 else (126 | _MASKED, *divmod(size, 256))
+    masked = int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])
+    return bytes((opcode | _FINAL, *length)) + mask + masked.to_bytes(size)
+
+
+_sockets: WeakSet[BlockingSocket] = WeakSet()
+
+
+def _on_forked() -> None:
+    """Closes the child's copies of the descriptors. This sends nothing, so the parent's connections stay intact."""
+    for each in tuple(_sockets):
+        each._socket.close()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_on_forked)

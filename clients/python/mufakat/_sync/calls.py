@@ -1,0 +1,65 @@
+"""Makes the first attempt of a short call in the caller's thread. The event loop handles every failure.
+
+Only an operation that keeps no state on its connection may take this way. Acks and lock requests must not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Mapping
+from typing import Any, TypeVar, cast
+
+from .._client_base import ClientBase
+from .._connection.blocking_pool import FirstAttempt
+from .._connection.calls import outcome_unknown
+from .._connection.link import NodeLost
+from .._system_threads import has_green_sockets
+from .._threads import Portal
+from ..errors import Unavailable
+
+Result = TypeVar("Result")
+
+
+class BlockingCalls:
+    def __init__(self, portal: Portal, client: ClientBase) -> None:
+        self._portal = portal
+        self._client = client
+
+    def attempt(
+        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float
+    ) -> FirstAttempt | None:
+        """See `BlockingPool.attempt`."""
+        pool = self._client.unbound_calls.nodes.pool_of(operation.partition(".")[0])
+        if pool is None or has_green_sockets() or self._portal.is_own_thread():
+            return None
+        return pool.attempt(operation, body, key, seconds)
+
+    def ask(
+        self, operation: str, body: Mapping[str, Any], *, changes: bool = True, key: str | None = None
+    ) -> dict[str, Any]:
+        """See `Calls.ask`."""
+        calls = self._client.unbound_calls
+        if changes and key is None:
+            key = calls.new_key()
+        first = self.attempt(operation, body, key, calls.seconds)
+        if first is not None and (result := first.result) is not None:
+            return result
+
+        async def go_on() -> dict[str, Any]:
+            return await self._client.calls.ask(operation, body, changes=changes, key=key, first=first)
+
+        try:
+            return self._portal.run(go_on())
+        except Unavailable:
+            if changes and first is not None and (isinstance(first.outcome, NodeLost) or not first.is_continued):
+                # The client was closed during the attempt.
+                raise outcome_unknown(operation) from None
+            raise
+
+
+def finished(work: Coroutine[Any, Any, Result]) -> Result:
+    """Runs a coroutine that blocks instead of suspending, and returns its result."""
+    try:
+        work.send(None)
+    except StopIteration as end:
+        return cast(Result, end.value)
+    raise AssertionError("this coroutine needs an event loop")
