@@ -56,7 +56,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-admission sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog
+.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
@@ -222,7 +222,7 @@ soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECOND
 
 ##@ benchmarks: throughput, latency, memory, comparisons
 
-bench: $(DEV)  ## measure the main figures of the docs (about 50 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
+bench: $(DEV)  ## measure the main figures of the docs (about 55 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
 
 bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload STREAM=1
@@ -231,6 +231,10 @@ bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paire
 bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|RabbitMQ ROWS=text RUNS=n SECONDS=n CHECKOUT=path
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
+
+bench-python: $(DEV)  ## compare with redis-py and Celery: ONLY=library|jobs SYSTEM=name RUNS=n SECONDS=n CHECKOUT=path
+	@$(BIN)/python -m bench.python $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
+		$(if $(SYSTEM),--system "$(SYSTEM)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
 
 bench-busy: $(DEV)  ## compare with etcd on a busy host (about 15 minutes): ONLY=pauses|loops|idle|killed|sharers|frozen RUNS=n
 	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))

@@ -1,4 +1,4 @@
-"""Measures the main figures of the docs. It takes about 50 minutes on two processors, which must have no other work.
+"""Measures the main figures of the docs. It takes about 55 minutes on two processors, which must have no other work.
 
     python -m bench [--only dataset] [--seconds 1] [--rounds 5] [--quick]     (`make bench`)
 
@@ -18,12 +18,12 @@ from bench.program import run_program
 from bench.report.tables import scenario_table
 from bench.results import MEASURED, Effort, Section, new_section, read_results, write_results
 from bench.scenarios import SCENARIOS, Scenario
-from bench.sections import dataset, failover, load, memory, redis, scaling
+from bench.sections import dataset, failover, load, memory, python, redis, scaling
 
 SECTIONS: Mapping[str, Callable[[Section], None]] = {
     "peers": load.measure_peers, "sustained": load.measure_sustained, "scaling": scaling.measure,
     "load": load.measure, "redis": redis.measure, "failover": failover.measure, "memory": memory.measure,
-    "dataset": dataset.measure,
+    "dataset": dataset.measure, "library": python.measure_library, "jobs": python.measure_jobs,
 }  # fmt: skip
 #: Only checks that everything runs.
 QUICK = Effort(

@@ -44,7 +44,8 @@ _HEADINGS = {"value_bytes": "bytes of a value"}
 _SUBJECTS = {
     "peers": "short runs and fixed rates against etcd and NATS", "sustained": "long runs", "scaling": "scaling",
     "load": "plain HTTP; Redis and RabbitMQ; CPU time", "redis": "Redis commands", "failover": "leader failures",
-    "dataset": "memory and disk; restarts", "memory": "memory per item",
+    "dataset": "memory and disk; restarts", "memory": "memory per item", "library": "Python cache calls",
+    "jobs": "Python jobs",
 }  # fmt: skip
 
 
@@ -105,7 +106,7 @@ def _headline(results: Results) -> str:
 def _host(results: Results) -> str:
     """Names each combination of date, host and Python, with the sections that it applies to."""
     setups: dict[str, list[str]] = {}
-    for name in _SUBJECTS:
+    for name in (name for name in _SUBJECTS if name in results):
         date, machine = results[name].date[:10], results[name].machine
         host = f"{machine.processors} processors ({machine.model}, Linux {machine.kernel.partition('-')[0]})"
         setups.setdefault(f"{date}, {host}, Python {machine.python}", []).append(name)
@@ -170,6 +171,30 @@ def _samples(heading: str, samples: Samples) -> str:
 
 def _redis(results: Results) -> str:
     return _samples("per second", results["redis"].samples)
+
+
+def _library(results: Results) -> str:
+    if "library" not in results:
+        return "`make bench ONLY=library` measures this table."
+    samples = results["library"].samples
+    columns = list(next(iter(samples.values())))
+    rate_columns, cpu_columns = columns[::2], columns[1::2]
+    if len(rate_columns) == 1:
+        return _samples("call", samples)
+
+    def cells(row: Mapping[str, Sequence[float]]) -> list[str]:
+        ours, theirs = (row[column] for column in rate_columns)
+        cpu_us = (number(median(row[column])) for column in cpu_columns)
+        return [with_range(ours), with_range(theirs), f"{median(ours) / median(theirs):.2f}", *cpu_us]
+
+    head = ["call", *rate_columns, "ratio", *cpu_columns]
+    return table(head, ([name, *cells(row)] for name, row in samples.items()))
+
+
+def _jobs(results: Results) -> str:
+    if "jobs" not in results:
+        return "`make bench ONLY=jobs` measures this table."
+    return _samples("system", results["jobs"].samples)
 
 
 def _failover(results: Results) -> str:
@@ -247,5 +272,5 @@ BLOCKS: Mapping[str, Callable[[Results], str]] = {
     "fixed rate": lambda results: fixed_rate_table(results["peers"]),
     "sustained": lambda results: sustained_table(results["sustained"]),
     "other latency": _other_latency, "redis": _redis, "failover": _failover, "dataset": _dataset,
-    "recovery": _recovery, "items": _items, "cpu": _cpu,
+    "recovery": _recovery, "items": _items, "cpu": _cpu, "library": _library, "jobs": _jobs,
 }  # fmt: skip

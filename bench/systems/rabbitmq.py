@@ -5,6 +5,7 @@ consumer's acknowledgement, so a `basic.qos` follows each acknowledgement. Its r
 both.
 """
 
+import json
 import os
 import secrets
 import subprocess
@@ -125,10 +126,21 @@ class RabbitMQ:
                 stack.enter_context(running((programs / "rabbitmq-server",), home / f"{port}.log", environ | own))
             addresses = [("127.0.0.1", port) for port in ports]
             wait_until(lambda: all(do(greet(), address, answer_length) for address in addresses), "RabbitMQ")
-            control = (programs / "rabbitmqctl", "--node", f"rabbit{ports[0]}@localhost")
-            subprocess.run((*control, "await_online_nodes", str(nodes)), env=environ, check=True, capture_output=True)
+            self._programs, self._environ, self._first_node = programs, environ, f"rabbit{ports[0]}@localhost"
+            self._control("await_online_nodes", str(nodes))
             do(_declare(), addresses[0], answer_length)
             yield addresses
+
+    def check_quorum_queue(self, name: str, members: int) -> None:
+        """Raises `Refused` unless the running cluster has this quorum queue, and the first node is its leader."""
+        queues = json.loads(self._control("list_queues", "name", "type", "leader", "online", "--formatter", "json"))
+        found = [(each["type"], each["leader"], len(each["online"])) for each in queues if each["name"] == name]
+        if found != [("quorum", self._first_node, members)]:
+            raise Refused(f"{name} is not a quorum queue with {members} members, led by {self._first_node}: {found}")
+
+    def _control(self, *arguments: str) -> bytes:
+        command = (self._programs / "rabbitmqctl", "--node", self._first_node, *arguments)
+        return subprocess.run(command, env=self._environ, check=True, capture_output=True).stdout
 
 
 def _environ(home: Path, ports: Sequence[int]) -> dict[str, str]:

@@ -1,0 +1,51 @@
+"""Tests how `make bench-python` checks and evaluates its runs."""
+
+from dataclasses import replace
+
+import pytest
+
+from bench.python import records
+from bench.report.tables import BLOCKS
+from bench.results import PUBLISHED, read_results
+from bench.sections.python import BACKLOG_WARM_UP_JOBS, PACED_WARM_UP_JOBS, job_figures
+
+pytestmark = pytest.mark.long
+
+
+def recorded(folder, numbers):
+    path = folder / "records"
+    path.write_bytes(b"".join(records.RECORD.pack(number, time) for time, number in enumerate(numbers)))
+    return path
+
+
+def test_jobs_may_start_in_any_order(tmp_path):
+    assert [1, 2, 0] == records.read_starts(recorded(tmp_path, [2, 0, 1]), 3)
+
+
+@pytest.mark.parametrize("numbers", [[0, 1], [0, 1, 1], [0, 1, 2, 2]])
+def test_a_lost_or_repeated_job_fails_the_run(tmp_path, numbers):
+    with pytest.raises(ValueError, match="3 jobs were sent"):
+        records.read_starts(recorded(tmp_path, numbers), 3)
+
+
+def test_a_stalled_worker_fails_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(records, "STALL_SECONDS_MAX", 0)
+
+    with pytest.raises(TimeoutError, match="1 of 2"):
+        records.wait_handled(recorded(tmp_path, [0]), 2, pause_seconds=0)
+
+
+def test_the_figures_exclude_both_warm_ups():
+    sent_s = [0] * BACKLOG_WARM_UP_JOBS + [1, 1.1, 1.2] + [5] * PACED_WARM_UP_JOBS + [7, 8, 9]
+    started_s = [2] * BACKLOG_WARM_UP_JOBS + [4, 3, 3.5] + [6] * PACED_WARM_UP_JOBS + [7.001, 8.002, 9.003]
+
+    figures = job_figures(sent_s=sent_s, started_s=started_s, backlog=BACKLOG_WARM_UP_JOBS + 3)
+
+    assert pytest.approx([10, 2, 2, 2.98]) == list(figures.values())
+
+
+def test_the_ratio_of_the_clients_is_that_of_their_median_rates():
+    samples = {"get": {"ours": [10, 30, 80], "our CPU": [5], "theirs": [60], "their CPU": [7]}}
+    section = replace(read_results(PUBLISHED)["load"], samples=samples)
+
+    assert BLOCKS["library"]({"library": section}).endswith("| get | 30 (10–80) | 60 | 0.50 | 5 | 7 |")
