@@ -139,7 +139,7 @@ class HttpConnection(RequestHandler):
     # The fast path
 
     def data_received(self, data: bytes) -> None:
-        if self._answering is not None or self._find is None:
+        if self._payload_parser is not None or self._answering is not None or self._find is None:
             self._parsed_bytes = None
             super().data_received(data)
             return

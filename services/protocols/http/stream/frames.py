@@ -8,6 +8,7 @@ and the node sends lists of `[id, status, body]`.
 This module knows no specific operations. A request body stays raw JSON until its operation is known.
 """
 
+from struct import pack
 from typing import Annotated, Any
 
 import msgspec
@@ -48,6 +49,7 @@ class StreamRequest(Struct, array_like=True, forbid_unknown_fields=True):
 
 
 _decode = msgspec.json.Decoder(list[StreamRequest]).decode
+_decode_one = msgspec.json.Decoder(tuple[StreamRequest]).decode
 
 
 def requests_in(frame: bytes) -> list[StreamRequest]:
@@ -67,9 +69,9 @@ def requests_in(frame: bytes) -> list[StreamRequest]:
 
 
 def only_request_in(frame: bytes) -> StreamRequest | None:
-    """Returns the request of a large frame, or None if the frame is not a list of exactly one request."""
+    """Returns the request of a frame, or None if the frame is not a list of exactly one request."""
     try:
-        return msgspec.json.decode(frame, type=tuple[StreamRequest])[0]
+        return _decode_one(frame)[0]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 
@@ -90,9 +92,7 @@ def frame_of(answers: list[bytes]) -> bytes:
 
 def fragment_of(data: bytes, *, is_first: bool, is_last: bool) -> bytes:
     """Returns one fragment of a text message (RFC 6455, section 5.4). aiohttp can send only whole messages."""
-    size = len(data)
+    first, size = is_last << 7 | is_first, len(data)
     if size < 126:
-        length = size.to_bytes(1)
-    else:
-        length = b"\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x7f" + size.to_bytes(8)
-    return (is_last << 7 | is_first).to_bytes(1) + length + data
+        return pack("!BB", first, size) + data
+    return (pack("!BBH", first, 126, size) if size < 1 << 16 else pack("!BBQ", first, 127, size)) + data

@@ -2,9 +2,14 @@
 
 aiohttp delivers a frame only when it is complete. `Intake` therefore counts the bytes on their way to aiohttp's
 parser. When a frame turns out to be large, reading pauses until a budget has room for the largest allowed frame.
+
+`Intake` also shows a short frame to the stream as soon as it is parsed. Waking the reading task, and then a writing
+task, takes longer than a cache hit.
 """
 
 import asyncio
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from typing import Any
 
 from aiohttp import WSMsgType, web
@@ -17,6 +22,8 @@ from mufakat_server.services.cache.request_limits import body_bytes_of
 ENVELOPE_BYTES_MAX = 4_096
 #: A stream may buffer this many bytes without the budget.
 FREE_BYTES = 1536 << 10
+#: A frame of this size has room for a read of a long key.
+SHORT_FRAME_BYTES_MAX = 512
 #: A client's pings are stuck behind its large frame. So the node sends pongs at this interval without being asked.
 PONG_SECONDS = 0.5
 _PONG = b"\x8a\x00"
@@ -40,12 +47,23 @@ class Intake:
         self._reserved = 0
         #: The tasks of `_reserve` and `_watch`, while a large frame arrives.
         self._tasks: list[asyncio.Task[None]] = []
+        self._parsed: Sequence[tuple[Any, int]] = ()
+        self._on_next: Callable[[Any], None]
+        self._context = copy_context()
+
+    def preview(self, socket: web.WebSocketResponse, on_next: Callable[[Any], None]) -> None:
+        """Calls `on_next` with a short message that the reader will take next, possibly several times."""
+        assert socket._reader is not None, "the WebSocket is prepared"
+        self._parsed, self._on_next = socket._reader._buffer, on_next
 
     def feed_data(self, data: bytes) -> Any:
         self._received += len(data)
         if self._received > FREE_BYTES and not self._tasks:
             self._begin()
-        return self._parser.feed_data(data)
+        result = self._parser.feed_data(data)
+        if len(self._parsed) == 1 and self._parsed[0][1] <= SHORT_FRAME_BYTES_MAX:
+            self._context.run(self._on_next, self._parsed[0][0])
+        return result
 
     def feed_eof(self) -> None:
         self._parser.feed_eof()

@@ -40,7 +40,8 @@ class Outbox:
     """
 
     __slots__ = (
-        "_answers", "_bytes", "_drained", "_has_gone", "_large", "_on_overflow", "_request", "_socket", "_writing",
+        "_answers", "_bytes", "_drained", "_has_gone", "_large", "_on_overflow", "_request", "_socket", "_transport",
+        "_writing",
     )  # fmt: skip
 
     def __init__(
@@ -49,6 +50,7 @@ class Outbox:
     ) -> None:  # fmt: skip
         self._request = request
         self._socket = socket
+        self._transport = request.transport
         self._has_gone = is_disconnected
         self._on_overflow = on_overflow
         #: Unsent responses with their undo hooks, oldest first. This is a list because an empty deque takes
@@ -70,6 +72,14 @@ class Outbox:
         self._bytes += len(answer)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
+
+    def send_now(self, frame: bytes) -> None:
+        """Writes a list of responses without a task, unless earlier data is still unsent."""
+        transport = self._transport
+        if self._writing or transport is None or transport.is_closing() or transport.get_write_buffer_size():
+            self.send(frame[1:-1])
+        else:
+            transport.write(fragment_of(frame, is_first=True, is_last=True))
 
     def send_large(self, frame: LargeResponse) -> None:
         """Queues a large response, and closes it later. Raises `ApiError` (429) if too many are unsent."""

@@ -23,6 +23,7 @@ from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.json import encode
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.common.net.http_connection import usage_of
 from mufakat_server.common.net.json_bodies import decode_body, has_hung_up
@@ -229,6 +230,8 @@ class Stream:
         self._on_disconnect: list[Callable[[], None]] = []
         #: The timeout around the loop that reads frames, or None. At shutdown, it is made to expire to end the loop.
         self._listening: asyncio.Timeout | None = None
+        #: True from the start of a frame until the reading task has finished with that frame.
+        self._is_busy = False
         self._pinging: asyncio.TimerHandle
 
     def is_disconnected(self) -> bool:
@@ -276,21 +279,24 @@ class Stream:
     async def _listen(self) -> None:
         """Reads frames. Raises `ApiError` for an invalid frame, and TimeoutError after `leave` is called."""
         intake = Intake(self._request, self.context.settings, self.context.large_requests)
+        intake.preview(self._socket, self._begin_early)
         async with asyncio.timeout(None) as self._listening:
             try:
                 async for message in self._socket:
+                    is_begun, self._is_busy = self._is_busy, True
                     if message.type is WSMsgType.BINARY:
                         raise bad_request("This frame is binary; send text.")
                     if intake.is_large(message):
                         await intake.claim(len(message.data))
                         await self._begin_large(message.data)
-                    elif message.type is WSMsgType.TEXT:
+                    elif message.type is WSMsgType.TEXT and not is_begun:
                         await self._begin_all(requests_in(message.data))
                     elif message.type is WSMsgType.PING:
                         with suppress(ConnectionError):
                             await self._socket.pong(message.data)
                     # Otherwise an idle stream would keep its last frame in memory.
                     del message
+                    self._is_busy = False
             finally:
                 self._listening = None
                 intake.close()
@@ -340,6 +346,15 @@ class Stream:
 
     # Requests
 
+    def _begin_early(self, message: Any) -> None:
+        """Starts a frame with one request before the reading task wakes. That task handles all other frames."""
+        if self._is_busy or message.type is not WSMsgType.TEXT:
+            return
+        asked = only_request_in(message.data) if message.data.isascii() else None
+        if asked is not None and asked.id not in self._tasks:
+            self._is_busy = True
+            self._begin(asked, is_alone=True)
+
     async def _begin_all(self, requests: list[StreamRequest]) -> None:
         """Starts the requests of a frame. If a request id is not unique, starts none and raises `ApiError`."""
         ids = {asked.id for asked in requests}
@@ -369,7 +384,7 @@ class Stream:
             else:
                 task.add_done_callback(lambda _: budget.release(size))
 
-    def _begin(self, asked: StreamRequest) -> None:
+    def _begin(self, asked: StreamRequest, *, is_alone: bool = False) -> None:
         self._usage.requests += 1
         try:
             if asked.operation.startswith("$"):
@@ -382,7 +397,7 @@ class Stream:
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))
             return
-        if operation.at_once is not None and self._answer_at_once(asked, operation, operation.at_once):
+        if operation.at_once is not None and self._answer_at_once(asked, operation, operation.at_once, is_alone):
             return
         work = self._execute
         if operation.kind is Kind.EVENTS:
@@ -390,7 +405,7 @@ class Stream:
             work, self._credits[asked.id] = self._stream_events, Credit(asked.options.credit)
         self._tasks[asked.id] = self._loop.create_task(self._answer(asked, operation, work), name=operation.name)
 
-    def _answer_at_once(self, asked: StreamRequest, operation: Operation, at_once: AtOnce) -> bool:
+    def _answer_at_once(self, asked: StreamRequest, operation: Operation, at_once: AtOnce, is_alone: bool) -> bool:
         """Returns False if the request needs a task."""
         if self.context.starting or self.context.damaged:
             return False
@@ -401,6 +416,8 @@ class Stream:
                 return False
             if call.has_large_answer:
                 self._outbox.send_large(LargeResponse(self.context, [[asked.id, 200, answer]]))
+            elif is_alone:
+                self._outbox.send_now(encode([(asked.id, 200, answer)]))
             else:
                 self._outbox.send(encode_response(asked.id, 200, answer))
         except Exception as error:
