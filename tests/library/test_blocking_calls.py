@@ -182,7 +182,7 @@ async def test_socket_that_was_closed_while_idle_gets_no_request():
     async with scripted(cache_put={"version": 7}) as (client, node):
         await in_thread(client.cache().get, "k")
         node.asked[0].socket._req.transport.abort()
-        await eventually(lambda: pool_of(client)._idle[-1]._selector.select(0))
+        await eventually(lambda: pool_of(client)._idle[-1]._wait_ms(0))
 
         with patch.object(BlockingSocket, "ask", side_effect=AssertionError):
             assert await in_thread(client.cache().put, "k", 1) == 7

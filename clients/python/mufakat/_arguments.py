@@ -52,7 +52,7 @@ def seconds(value: object, name: str, *, above: bool = False, most: float = inf)
     """
     if isinstance(value, timedelta):
         raise TypeError(f"`{name}` is a timedelta, but must be a number of seconds: call its `total_seconds()`.")
-    if not isinstance(value, Real) or isinstance(value, bool):
+    if not isinstance(value, (float, int, Real)) or isinstance(value, bool):
         raise TypeError(f"`{name}` is {value!r}, but must be a number of seconds, such as 30.")
     number = float(value)
     # JSON has no infinity, so an infinite duration cannot be sent to the cluster.

@@ -30,6 +30,8 @@ def has_greenlets() -> bool:
 
 def has_green_sockets() -> bool:
     """Returns True if a socket may belong to the hub of one thread, or if its wait may block other greenlets."""
+    if "greenlet" not in sys.modules:
+        return False
     return socket.socket.__module__.startswith(("gevent", "eventlet")) or has_greenlets()
 
 

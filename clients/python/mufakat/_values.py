@@ -19,7 +19,7 @@ BATCH_BYTES_MAX = 512 * 1024
 
 def as_type(value: Any, type: Any) -> Any:
     """Converts a decoded JSON value to `type`. Raises `msgspec.ValidationError` if it does not match."""
-    if type is Any:
+    if type is Any or type is value.__class__:
         return value
     try:
         _analyze(type)

@@ -266,15 +266,21 @@ class Cache:
             msgspec.ValidationError: the result of `load` does not match the type.
             MufakatError: only with `required`; see `errors`.
         """
-        call = self._call_of(CallKey(key, tags), result_type_of(load, type), ttl, lease, required)
+        call = self._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
         with call:
             return await Filling(self._client, call, lambda: load(key)).value()
 
-    def _call_of(
-        self, key: CallKey, result: ResultType, ttl: float | None, lease: float | None, required: bool
-    ) -> CachedCall:
-        fields = _option_fields(ttl, key.tags)
-        return CachedCall(self._name(key.name), result, fields, _lease_of(lease), required, key.source)
+    def _call_maker(
+        self, ttl: float | None, lease: float | None, required: bool
+    ) -> Callable[[CallKey, ResultType], CachedCall]:
+        """Validates the options once for all calls of a cached function."""
+        common, lease = _option_fields(ttl, ()), _lease_of(lease)
+
+        def call_of(key: CallKey, result: ResultType) -> CachedCall:
+            fields = common | _option_fields(None, key.tags) if key.tags else common
+            return CachedCall(self._name(key.name), result, fields, lease, required, key.source)
+
+        return call_of
 
     def cached(
         self,
@@ -309,6 +315,7 @@ class Cache:
             ValueError: `key` names an argument that the function does not have.
         """
         check_kept(ttl, tags, lease)
+        call_of = self._call_maker(ttl, lease, required)
 
         def decorate(function: Callable[..., Any]) -> Any:
             template = KeyTemplate(function, key, tags or (), prefix=self._prefix)
@@ -318,7 +325,7 @@ class Cache:
                 result, name = result_type_of(function, type), template.key_of(args, options)
                 if name is None:
                     return result.computed(await function(*args, **options)).value
-                call = self._call_of(name, result, ttl, lease, required)
+                call = call_of(name, result)
                 with call:
                     return await Filling(self._client, call, lambda: function(*args, **options)).value()
 

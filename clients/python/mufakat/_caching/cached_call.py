@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextvars import ContextVar, Token
-from dataclasses import dataclass, field
 from hashlib import sha256
 from math import inf
 from typing import Any
+
+from msgspec import Struct
 
 from .results import ResultType
 
@@ -43,8 +44,7 @@ class SourceKey:
         return self.tag if self.is_written_by_call else "writes:" + self.tag
 
 
-@dataclass(eq=False, slots=True)
-class CachedCall:
+class CachedCall(Struct, eq=False):
     """One call of `Cache.get_or_set` or of a cached function. It is running during its `with` block."""
 
     #: The cache key, including the prefix.
@@ -58,8 +58,8 @@ class CachedCall:
     #: The key whose changes invalidate the value; see `key_templates`.
     source: SourceKey | None = None
     #: How long the call may wait for other callers.
-    wait_max_s: float = field(default=inf, init=False)
-    _entered: Token[tuple[CachedCall, ...]] | None = field(default=None, init=False)
+    wait_max_s: float = inf
+    _entered: Token[tuple[CachedCall, ...]] | None = None
 
     def __enter__(self) -> None:
         # A task inherits the calls of its creator, and may outlive them.

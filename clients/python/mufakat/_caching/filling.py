@@ -23,7 +23,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from secrets import token_hex
 from typing import Any, Generic, TypeVar, cast
 
 import msgspec
@@ -80,10 +79,10 @@ def uses_cache(client: ClientBase, call: CachedCall) -> bool:
     return call.is_required or (client.cache_breaker.is_available and call.name not in client.refused_values)
 
 
-def new_read(call: CachedCall, wait: float = 0.0) -> tuple[dict[str, Any], str]:
+def new_read(client: ClientBase, call: CachedCall, wait: float = 0.0) -> tuple[dict[str, Any], str]:
     """Returns the body and the idempotency key of a request for the value or its fill lease."""
     # The suffix makes the cluster remember a change of the source key during the computation.
-    key = token_hex(16) + ("" if call.source is None else call.source.announcement)
+    key = next(client.unbound_calls.keys) + ("" if call.source is None else call.source.announcement)
     return {"key": call.name, "wait": wait, "lease_ttl": call.lease or LEASE_SECONDS}, key
 
 
@@ -182,7 +181,7 @@ class Filling(Generic[Value]):
 
     async def _read(self, wait: float) -> dict[str, Any]:
         """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
-        body, key = new_read(self._call, wait)
+        body, key = new_read(self._client, self._call, wait)
         first, self._first = self._first, None
         if first is not None and first.key is not None:
             key = first.key

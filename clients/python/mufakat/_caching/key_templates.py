@@ -19,6 +19,8 @@ from string import Formatter
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
+from msgspec import Struct
+
 from .cached_call import SourceKey, digest
 
 #: A generated key that is longer than this is replaced by its hash, to stay within the cluster's key length limit.
@@ -34,7 +36,7 @@ _find_control = re.compile(r"[\x00-\x1f\x7f-\x9f\ufeff\ud800-\udfff]").search
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-class CallKey(NamedTuple):
+class CallKey(Struct, frozen=True):
     """The cache key of one call, without the prefix, and the tags of its value."""
 
     name: str
@@ -51,6 +53,8 @@ class _Placeholder(NamedTuple):
     specification: str
 
     def value(self, arguments: Mapping[str, Any]) -> Any:
+        if self.field in arguments:
+            return arguments[self.field]
         return Formatter().get_field(self.field, (), arguments)[0]
 
     @property
@@ -84,6 +88,9 @@ class KeyTemplate:
     def __init__(self, function: Callable[..., Any], template: str, tags: Sequence[str], *, prefix: str) -> None:
         self._template = template
         self._signature = _signature_of(function)
+        is_plain = all(each.kind <= each.POSITIONAL_OR_KEYWORD for each in self._signature.parameters.values())
+        #: The names of the parameters, if each takes one positional argument.
+        self._positions = tuple(self._signature.parameters) if is_plain else None
         self._function_name = _name_of(function)
         outer = getattr(function, "__qualname__", "").rpartition(".")[0].rpartition(".")[2]
         is_method = outer.isidentifier() and next(iter(self._signature.parameters), "") in ("self", "cls")
@@ -103,10 +110,15 @@ class KeyTemplate:
 
     def key_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> CallKey | None:
         """Returns the key for a call. Returns None if the result must not be cached."""
-        bound = self._signature.bind(*args, **options)
-        bound.apply_defaults()
-        tags = self._filled_tags(bound.arguments) if self._tag_templates else self._tags
-        return None if tags is None else self._key_of(bound.arguments, tags)
+        if self._positions is not None and len(args) == len(self._positions) and not options:
+            # `bind` would take a tenth of a hit's time.
+            arguments = dict(zip(self._positions, args, strict=True))
+        else:
+            bound = self._signature.bind(*args, **options)
+            bound.apply_defaults()
+            arguments = bound.arguments
+        tags = self._filled_tags(arguments) if self._tag_templates else self._tags
+        return None if tags is None else self._key_of(arguments, tags)
 
     def name_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> str | None:
         """Returns the name of the key for a call. Needs only the arguments that the template names.
@@ -141,7 +153,7 @@ class KeyTemplate:
             return CallKey(name, tags, self._sources.setdefault(name, SourceKey(plain)))
         # Do not cache a call with the string "None" as an argument: its key would equal the key for the value None.
         # Do not give it another key either: code that builds the key from the template could not delete that entry.
-        if any(each.looks_like_none(arguments) for each in self._placeholders):
+        if "None" in plain and any(each.looks_like_none(arguments) for each in self._placeholders):
             return None
         return CallKey(plain, tags)
 

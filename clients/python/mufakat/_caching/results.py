@@ -180,13 +180,14 @@ def result_type_of(function: Callable[..., Any], given: Any) -> ResultType:
     if given is not Any:
         return ResultType((given,))
     # Ignore errors, because a callable object may lack the attributes of a function.
-    with suppress(Exception):
+    try:
         # Each attribute access creates a new bound method, so use the underlying function as the cache key.
         function = getattr(function, "__func__", function)
         if (known := _result_types.get(function)) is None:
             known = _result_types[function] = _read(function)
-        return known
-    return UNANNOTATED
+    except Exception:
+        return UNANNOTATED
+    return known
 
 
 def _read(given: Callable[..., Any]) -> ResultType:

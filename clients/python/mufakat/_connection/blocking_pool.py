@@ -10,14 +10,15 @@ import asyncio
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct, field
 
 from .._encoding import encode
 from .._system_threads import in_new_thread
 from ..backoff import Backoff
 from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
-from .link import Answer, NodeLost, Reader, timeout_ms
+from .link import NodeLost, Reader, timeout_ms
 from .websocket import WebSocketLink
 
 #: Maximum number of sockets beside one link. More threads gain more from sharing the link's frames.
@@ -30,20 +31,22 @@ LIFE_SECONDS = 60.0
 BETWEEN_FAILURES = Backoff(first=0.5, factor=2.0, longest=LIFE_SECONDS, jitter=0.5)
 
 
-@dataclass(slots=True)
-class FirstAttempt:
+class _Options(Struct, omit_defaults=True):
+    timeout_ms: int
+    idempotency_key: str | None = None
+
+
+class FirstAttempt(Struct):
     """An attempt that the caller's thread has made. `Calls.ask` can continue the call from there."""
 
     link: WebSocketLink
     key: str | None
-    outcome: Answer | NodeLost
     took_s: float
+    #: The status and the body of the response, unless the node was `lost`.
+    status: int = 0
+    body: dict[str, Any] = field(default_factory=dict)
+    lost: NodeLost | None = None
     is_continued: bool = False
-
-    @property
-    def result(self) -> dict[str, Any] | None:
-        """The body of a successful response."""
-        return self.outcome.body if isinstance(self.outcome, Answer) and self.outcome.status == 200 else None
 
 
 class BlockingPool:
@@ -74,19 +77,18 @@ class BlockingPool:
             return None
         is_reusable = True
         try:
-            options = {"idempotency_key": key, "timeout_ms": timeout_ms(seconds)}
-            frame = encode([(REQUEST_ID, operation, body, options)])
+            frame = encode([(REQUEST_ID, operation, body, _Options(timeout_ms(seconds), key))])
             if len(frame) > self._bytes_max:
                 return None
             # After an interruption such as Ctrl-C, the next request would get the response to this one.
             is_reusable = False
-            if not socket.is_intact():
+            if key is not None and not socket.is_intact():
                 return None
-            answer = socket.ask(frame, seconds)
+            status, fields = socket.ask(frame, seconds)
             is_reusable = True
-            return FirstAttempt(self._link, key, answer, socket.waited_s)
+            return FirstAttempt(self._link, key, socket.waited_s, status, fields)
         except NodeLost as lost:
-            return FirstAttempt(self._link, key, lost, socket.waited_s)
+            return FirstAttempt(self._link, key, socket.waited_s, lost=lost)
         finally:
             if is_reusable:
                 self._offer(socket)

@@ -7,13 +7,15 @@ This socket detects a silent node as `WebSocketLink` does. Closing it cancels it
 from __future__ import annotations
 
 import os
-import selectors
+import select
 import socket
 import ssl
 import sys
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from random import Random
+from struct import pack
 from time import monotonic
 from typing import Any
 from urllib.parse import urlsplit
@@ -21,7 +23,7 @@ from weakref import WeakSet
 
 import msgspec
 
-from .link import Answer, NodeLost, Reader
+from .link import NodeLost, Reader
 from .websocket import CHECK_SECONDS, CONNECT_SECONDS, PING_SECONDS, SILENT_SECONDS, SOCKET_ID, WebSocketLink
 
 #: Only one request is pending, so all have the same id.
@@ -29,7 +31,7 @@ REQUEST_ID = 1
 #: A request of this size always fits in the empty send buffer, so sending never waits.
 REQUEST_BYTES_MAX = 16 << 10
 SEND_BUFFER_BYTES = 8 * REQUEST_BYTES_MAX
-#: More than a TLS record, so that no decrypted data stays behind where the selector cannot see it.
+#: More than a TLS record, so that no decrypted data stays behind where `poll` cannot see it.
 READ_BYTES = 64 << 10
 
 _CONTINUATION, _TEXT, _CLOSE, _PING, _PONG = 0, 1, 8, 9, 10
@@ -37,8 +39,8 @@ _FINAL = _MASKED = 0x80
 _NORMAL_CLOSURE = (1000).to_bytes(2)
 #: The number of further length bytes, by the length field of a frame.
 _LENGTH_BYTES = {126: 2, 127: 8}
-#: `select` fails for descriptors above 1023, except on Windows, which has no `poll`.
-_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+#: As in aiohttp, masks need no system call. A generator of its own leaves the program's random numbers alone.
+_random = Random()
 
 
 class BlockingSocket:
@@ -48,7 +50,7 @@ class BlockingSocket:
         self._link = link
         self._read_frame = reader.frame
         self._socket = socket.socket(socket.AF_INET6 if ":" in link.peer[0] else socket.AF_INET)
-        self._selector = _Selector()
+        self._wait_ms: Callable[[float], object]
         self._received = bytearray()
         self._fragments: list[bytearray] = []
         #: The time that the last request has waited. Pauses of this process do not count, so they fail no request.
@@ -67,7 +69,7 @@ class BlockingSocket:
         if url.scheme == "https":
             self._socket = link.tls.wrap_socket(self._socket, server_hostname=(url.hostname or "").rstrip("."))
         self._socket.setblocking(False)
-        self._selector.register(self._socket, selectors.EVENT_READ)
+        self._wait_ms = _waiter_of(self._socket)
         fields = {
             **headers, "Host": url.netloc.rpartition("@")[2], "Connection": "Upgrade", "Upgrade": "websocket",
             "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": b64encode(os.urandom(16)).decode(),
@@ -78,20 +80,20 @@ class BlockingSocket:
         head, _, self._received = self._received.partition(b"\r\n\r\n")
         if not head.startswith(b"HTTP/1.1 101"):
             raise self._lost("the WebSocket was not accepted")
-        return self._wait_for_answer(SOCKET_ID, CONNECT_SECONDS).body
+        return self._wait_for_answer(SOCKET_ID, CONNECT_SECONDS)[1]
 
     def is_intact(self) -> bool:
         """Returns False if the other side has closed this idle socket. A request would get an unknown outcome."""
         try:
-            while self._receive(0):
+            while self._wait_ms(0) and self._receive(0):
                 if self._take_message() is not None:
                     return False
         except NodeLost:
             return False
         return True
 
-    def ask(self, frame: bytes, seconds: float) -> Answer:
-        """Sends a frame with one request, and returns the response. Raises `NodeLost`."""
+    def ask(self, frame: bytes, seconds: float) -> tuple[int, dict[str, Any]]:
+        """Sends a frame with one request, and returns the status and the body of the response. Raises `NodeLost`."""
         self.waited_s = 0.0
         self._send(_TEXT, frame)
         return self._wait_for_answer(REQUEST_ID, seconds)
@@ -102,7 +104,7 @@ class BlockingSocket:
             self._socket.send(_frame_of(_CLOSE, _NORMAL_CLOSURE))
         self._socket.close()
 
-    def _wait_for_answer(self, expected_id: int, seconds: float) -> Answer:
+    def _wait_for_answer(self, expected_id: int, seconds: float) -> tuple[int, dict[str, Any]]:
         heard_s = self.waited_s
         while not self._received or (message := self._take_message()) is None:
             if self.waited_s >= seconds:
@@ -121,7 +123,7 @@ class BlockingSocket:
             raise self._lost(f"the connection broke: {error}") from error
         if number != expected_id:
             raise self._lost("the node has rejected the frame")
-        return Answer(status, body)
+        return status, body
 
     def _send(self, opcode: int, payload: bytes) -> None:
         try:
@@ -132,10 +134,11 @@ class BlockingSocket:
     def _receive(self, seconds: float) -> bool:
         """Reads into the buffer. Returns False if nothing arrives in time."""
         began_s = monotonic()
-        if not self._selector.select(seconds):
+        if not self._wait_ms(1000 * seconds):
             self.waited_s += seconds
             return False
-        self.waited_s += min(monotonic() - began_s, seconds)
+        took_s = monotonic() - began_s
+        self.waited_s += took_s if took_s < seconds else seconds
         try:
             data = self._socket.recv(READ_BYTES)
         except (BlockingIOError, ssl.SSLWantReadError):
@@ -158,6 +161,8 @@ class BlockingSocket:
                 break
             opcode, payload = first & ~_FINAL, received[start:end]
             del received[:end]
+            if first == _TEXT | _FINAL:
+                return bytes(payload)
             if opcode in (_TEXT, _CONTINUATION):
                 self._fragments.append(payload)
                 if first & _FINAL:
@@ -177,12 +182,22 @@ class BlockingSocket:
         return NodeLost(f"{self._link.address}: {why}")
 
 
+def _waiter_of(connection: socket.socket) -> Callable[[float], object]:
+    """Returns a function that waits some milliseconds for data. `select` fails for a high descriptor on Unix."""
+    if sys.platform == "win32":
+        return lambda ms: select.select([connection], [], [], ms / 1000)[0]
+    poller = select.poll()
+    poller.register(connection, select.POLLIN)
+    return poller.poll
+
+
 def _frame_of(opcode: int, payload: bytes) -> bytes:
     """Returns a masked frame. The payload must be shorter than 64 KiB."""
-    size, mask = len(payload), os.urandom(4)
-    length = (size | _MASKED,) if size < 126 else (126 | _MASKED, *divmod(size, 256))
-    masked = int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])
-    return bytes((opcode | _FINAL, *length)) + mask + masked.to_bytes(size)
+    size, mask = len(payload), _random.getrandbits(32).to_bytes(4)
+    masked = (int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
+    if size < 126:
+        return pack("!BB4s", opcode | _FINAL, size | _MASKED, mask) + masked
+    return pack("!BBH4s", opcode | _FINAL, 126 | _MASKED, size, mask) + masked
 
 
 _sockets: WeakSet[BlockingSocket] = WeakSet()

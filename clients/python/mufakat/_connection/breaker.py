@@ -63,6 +63,7 @@ class Breaker:
 
     def __init__(self, calls: Calls, name: str, operation: str, body: Mapping[str, Any]) -> None:
         self._calls = Calls(calls.nodes, min(ANSWER_SECONDS, calls.seconds))
+        self.attempt_seconds: float = min(NODE_TIMEOUT_SECONDS, self._calls.seconds)
         self._name = name
         self._probe_request = operation, body
         self._available = asyncio.Event()
@@ -85,10 +86,6 @@ class Breaker:
     def is_confirmed(self) -> bool:
         """True if the group is available and no probe is in flight."""
         return self.is_available and not self._is_probe_pending
-
-    @property
-    def attempt_seconds(self) -> float:
-        return min(NODE_TIMEOUT_SECONDS, self._calls.seconds)
 
     async def wait_available(self) -> None:
         await self._available.wait()
@@ -264,7 +261,7 @@ class RejectedKeys:
 
     def __contains__(self, name: str) -> bool:
         """Returns True if the key was rejected recently."""
-        return now_s() < self._until_s.get(name, 0.0)
+        return name in self._until_s and now_s() < self._until_s.get(name, 0.0)
 
     def may_try(self, name: str) -> bool:
         """Returns True if the caller may try to store the key. A rejected key gets one try per `REFUSED_SECONDS`."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Container, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import count
 from math import inf
@@ -78,11 +78,12 @@ class Calls:
         #: Number of calls in progress, and an event that is set when the number drops to 0.
         self._pending = 0
         self._idle: asyncio.Event | None = None
-        self._keys = map((token_hex(8) + "-%d").__mod__, count())
+        #: Yields texts that no other call or client has.
+        self.keys: Iterator[str] = map((token_hex(8) + "-%d").__mod__, count())
 
     def new_key(self, wait: float = 0.0) -> str:
         """Returns an idempotency key for one call. Any thread may call this method."""
-        return (AUTOMATIC_PREFIX if wait + self.seconds <= AUTOMATIC_SECONDS_MAX else "") + next(self._keys)
+        return (AUTOMATIC_PREFIX if wait + self.seconds <= AUTOMATIC_SECONDS_MAX else "") + next(self.keys)
 
     async def ask(
         self,
@@ -122,7 +123,8 @@ class Calls:
         try:
             if first is not None:
                 first.is_continued, until_s = True, until_s - first.took_s
-                tried = self._result_of(group, first.link, first.outcome, first.took_s)
+                outcome = first.lost or Answer(first.status, first.body)
+                tried = self._result_of(group, first.link, outcome, first.took_s)
             elif link is not None and (undo is None or each < self.seconds):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
@@ -155,7 +157,7 @@ class Calls:
         Raises:
             MufakatError: the cluster rejected the request.
         """
-        key = AUTOMATIC_PREFIX + next(self._keys) if key is None else key
+        key = AUTOMATIC_PREFIX + next(self.keys) if key is None else key
         while not self.nodes.is_closed:
             if ready is not None:
                 await ready()

@@ -123,7 +123,8 @@ class Events:
 
 def timeout_ms(seconds: float) -> int:
     """Converts a timeout to the value that is sent to the node."""
-    return round(min(max(0.0, 1000 * seconds), TIMEOUT_MS_MAX))
+    ms = 1000 * seconds
+    return 0 if ms <= 0 else round(ms) if ms < TIMEOUT_MS_MAX else TIMEOUT_MS_MAX
 
 
 def call_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:

@@ -73,6 +73,8 @@ EVENT = 100
 SOCKET_ID = 0
 #: A request of these operations may have a large frame of its own.
 LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
+#: A shorter read without other pending requests is written at once. The writing task would add a tenth to its time.
+LONE_BYTES = 512
 
 _decode = msgspec.json.Decoder(Frame).decode
 
@@ -184,10 +186,15 @@ class WebSocketLink:
         # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
         # the result of this attempt, so the attempt must not be undone.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
-        self._send(number, data, may_be_large=operation in LARGE_OPERATIONS)
         try:
+            if len(self._pending) == 1 and operation == "cache.get" and not self._writing and len(data) < LONE_BYTES:
+                self._watch_silence()
+                await self._write_frame(b"[%b]" % data)
+            else:
+                self._send(number, data, may_be_large=operation in LARGE_OPERATIONS)
             return await answer
         except asyncio.CancelledError:
+            answer.cancel()
             if answer.cancelled():
                 self._cancel(number, undo, self._crossed.pop(number, None))
             else:
@@ -260,6 +267,9 @@ class WebSocketLink:
             self._outgoing.append(data)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
+        self._watch_silence()
+
+    def _watch_silence(self) -> None:
         if self._watch is None:
             self._received_s, self._pauses = self._loop.time(), 0
             self._schedule_check()
@@ -268,13 +278,17 @@ class WebSocketLink:
         try:
             while self._outgoing or self._large:
                 if self._outgoing:
-                    await self._socket.send_frame(self._take_frame(), WSMsgType.TEXT)
+                    await self._write_frame(self._take_frame())
                 if self._large:
-                    await self._socket.send_frame(b"[%b]" % self._large.pop(next(iter(self._large))), WSMsgType.TEXT)
-        except (ConnectionError, ClientError, RuntimeError) as error:
-            self._end(f"the connection broke: {error}")
+                    await self._write_frame(b"[%b]" % self._large.pop(next(iter(self._large))))
         finally:
             self._writing = None
+
+    async def _write_frame(self, frame: bytes) -> None:
+        try:
+            await self._socket.send_frame(frame, WSMsgType.TEXT)
+        except (ConnectionError, ClientError, RuntimeError) as error:
+            self._end(f"the connection broke: {error}")
 
     def _take_frame(self) -> bytes:
         """Removes as many queued requests as fit in one frame, and returns that frame."""

@@ -18,6 +18,7 @@ from .._caching.results import result_type_of
 from .._caching.unused_leases import UnusedLeases
 from .._connection.blocking_pool import FirstAttempt
 from .._threads import Portal
+from .._values import as_type
 from ..caches import Caching, Change, Versioned, check_kept
 from ..errors import Unavailable
 from .calls import BlockingCalls, finished
@@ -54,7 +55,9 @@ class Cache:
 
     def get(self, key: str, *, type: Any = Any) -> Any:
         """Returns the value, or None if the key is absent."""
-        return finished(self._blocking.get(key, type=type))
+        # Hot path: this is `caches.Cache.get` without its coroutines.
+        answer = self._calls.ask("cache.get", {"key": self._cache._name(key)}, changes=False)
+        return as_type(answer["val"], type) if answer["hit"] else None
 
     @overload
     def get_versioned(self, key: str) -> Versioned[Any]: ...
@@ -126,14 +129,17 @@ class Cache:
         required: bool = False,
     ) -> Value:
         """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
-        call = self._cache._call_of(CallKey(key, tags), result_type_of(load, type), ttl, lease, required)
+        call = self._cache._call_maker(ttl, lease, required)(CallKey(key, tags), result_type_of(load, type))
         return self._fill(call, lambda: load(key))
 
     def _fill(self, call: CachedCall, load: Callable[[], Value]) -> Value:
         first = self._read_here(call) if uses_cache(self._client, call) else None
-        if first is not None and (found := first.result) is not None and found["hit"]:
-            with suppress(msgspec.ValidationError):
-                return cast(Value, call.result.restore(found["val"]))
+        if first is not None and first.status == 200 and first.body["hit"]:
+            try:
+                return cast(Value, call.result.restore(first.body["val"]))
+            except msgspec.ValidationError:
+                # `Filling` replaces the value.
+                pass
         if self._portal.is_stopped and not call.is_required:
             # The client is closed, so compute the value without caching it, as if the cluster were unavailable.
             return cast(Value, call.result.computed(load()).value)
@@ -149,7 +155,7 @@ class Cache:
                 self._abandon(call, first.key)
 
     def _read_here(self, call: CachedCall) -> FirstAttempt | None:
-        client, (body, key) = self._client, new_read(call)
+        client, (body, key) = self._client, new_read(self._client, call)
         seconds = client.unbound_calls.seconds if call.is_required else client.cache_breaker.attempt_seconds
         try:
             return self._calls.attempt("cache.get", body, key, seconds)
@@ -180,6 +186,7 @@ class Cache:
     ) -> Caching[bool]:
         """Returns a decorator that caches the results of a function."""
         check_kept(ttl, tags, lease)
+        call_of = self._cache._call_maker(ttl, lease, required)
 
         def decorate(function: Callable[..., Any]) -> Any:
             template = KeyTemplate(function, key, tags or (), prefix=self._cache._prefix)
@@ -189,8 +196,7 @@ class Cache:
                 result, name = result_type_of(function, type), template.key_of(args, options)
                 if name is None:
                     return result.computed(function(*args, **options)).value
-                call = self._cache._call_of(name, result, ttl, lease, required)
-                return self._fill(call, lambda: function(*args, **options))
+                return self._fill(call_of(name, result), lambda: function(*args, **options))
 
             def invalidate(*args: Any, **options: Any) -> bool:
                 name = template.name_of(args, options)

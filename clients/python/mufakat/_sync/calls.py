@@ -6,12 +6,11 @@ Only an operation that keeps no state on its connection may take this way. Acks 
 from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from .._client_base import ClientBase
 from .._connection.blocking_pool import FirstAttempt
 from .._connection.calls import outcome_unknown
-from .._connection.link import NodeLost
 from .._system_threads import has_green_sockets
 from .._threads import Portal
 from ..errors import Unavailable
@@ -41,8 +40,8 @@ class BlockingCalls:
         if changes and key is None:
             key = calls.new_key()
         first = self.attempt(operation, body, key, calls.seconds)
-        if first is not None and (result := first.result) is not None:
-            return result
+        if first is not None and first.status == 200:
+            return first.body
 
         async def go_on() -> dict[str, Any]:
             return await self._client.calls.ask(operation, body, changes=changes, key=key, first=first)
@@ -50,7 +49,7 @@ class BlockingCalls:
         try:
             return self._portal.run(go_on())
         except Unavailable:
-            if changes and first is not None and (isinstance(first.outcome, NodeLost) or not first.is_continued):
+            if changes and first is not None and (first.lost or not first.is_continued):
                 # The client was closed during the attempt.
                 raise outcome_unknown(operation) from None
             raise
@@ -61,5 +60,6 @@ def finished(work: Coroutine[Any, Any, Result]) -> Result:
     try:
         work.send(None)
     except StopIteration as end:
-        return cast(Result, end.value)
+        result: Result = end.value
+        return result
     raise AssertionError("this coroutine needs an event loop")
