@@ -14,7 +14,6 @@ holds more messages than Celery's prefetch limit.
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future, wait
@@ -38,6 +37,7 @@ from ._adapters import acknowledge
 from ._celery.address import client_of, with_token, without_token
 from ._celery.prefetch import Prefetcher, Waker
 from ._celery.routing import Declarations, RoutingChannel
+from ._celery.settling import Settler
 from ._celery.transient import CACHE_REPLY_SUFFIX, Mailbox, TransientMessage, is_reply_queue, is_result_queue, publish
 from ._connection.link import Unreachable
 from .errors import OutcomeUnknown, Overloaded, Refused, Unavailable
@@ -91,14 +91,16 @@ class Channel(RoutingChannel):
         super().__init__(connection, **options)
         #: Keep our own reference. kombu sets `connection` to None on close, but tasks may finish later.
         self._transport = connection
-        #: Acks and nacks that the cluster has not confirmed yet. They still count against the prefetch limit.
-        self._ending: set[Future[None]] = set()
         #: The errors of failed tasks by delivery tag, until Celery settles their messages.
         self._failures: dict[str, str] = {}
 
     @cached_property
     def _prefetcher(self) -> Prefetcher:
         return Prefetcher(self._transport.site, self._transport.visibility, self._transport.wake)
+
+    @cached_property
+    def _settler(self) -> Settler:
+        return Settler(self._transport.site, self._transport.wake)
 
     def has_delivered(self) -> bool:
         """Delivers one buffered message and returns True. If the buffer is empty, requests more and returns False."""
@@ -107,7 +109,10 @@ class Channel(RoutingChannel):
         taken = self._prefetcher.next()
         if taken is None:
             room = self.qos.can_consume_max_estimate()
-            self._prefetcher.ask(inf if room is None else room - len(self._ending))
+            # Unconfirmed acks use the prefetch limit, so that a worker cannot outrun them. Some are exempt, because
+            # the next request can then share their commit.
+            unconfirmed = max(0, self._settler.count_pending() - self.qos.prefetch_count // 2)
+            self._prefetcher.ask(inf if room is None else room - unconfirmed)
             return False
         self._transport.deliver(taken)
         return True
@@ -124,7 +129,8 @@ class Channel(RoutingChannel):
             super().close()
             # The process may exit next. A channel that has never received needs no prefetcher.
             late = [self._prefetcher.requeue_late()] if "_prefetcher" in vars(self) else []
-            wait((*self._ending, *late), END_SECONDS)
+            ending = tuple(self._settler.pending) if "_settler" in vars(self) else ()
+            wait((*ending, *late), END_SECONDS)
 
     # Messages
 
@@ -201,7 +207,7 @@ class Channel(RoutingChannel):
     def _give_back(self, queue: str) -> None:
         if self._transport.is_own:
             for taken in self._prefetcher.remove(self._transport.prefix + queue):
-                self._settle_in_background(taken.give_back())
+                self._settler.add(taken.give_back())
 
     def _end(self, tag: str, end: End) -> None:
         ending = self._begin_end(tag, end)
@@ -211,22 +217,7 @@ class Channel(RoutingChannel):
     def _begin_end(self, tag: str, end: End) -> Future[None] | None:
         taken = self._transport.taken.pop(tag, None)
         # The message may already have been requeued when its channel was closed.
-        return None if taken is None else self._settle_in_background(end(taken))
-
-    def _settle_in_background(self, end: Coroutine[Any, Any, object]) -> Future[None]:
-        """Sends an ack, nack or reject in the background, so that it continues after the caller stops waiting."""
-
-        async def settle(client: mufakat.Client) -> None:
-            await asyncio.wait({client.background.start(end, "mufakat settles a message")})
-
-        ending = self._transport.site.begin(settle)
-        self._ending.add(ending)
-        ending.add_done_callback(self._on_ended)
-        return ending
-
-    def _on_ended(self, ending: Future[None]) -> None:
-        self._ending.discard(ending)
-        self._transport.wake()
+        return None if taken is None else self._settler.add(end(taken))
 
     # Queues
 
