@@ -28,6 +28,7 @@ from mufakat_server.services.tools.launcher.recovery.backup_archive import verif
 from tests.cluster.doc_runner import DocRunner
 from tests.cluster.tools import COMMAND, ROOT, free_node_port, free_port_offset, wait_until
 from tests.helpers import code_blocks
+from tests.library.blocking import warm_up, without_the_loop
 from tests.tiers import needs_loopback_range
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -206,7 +207,9 @@ def test_documented_separated_topology_serves_all_services_through_one_address(t
         queue_node = f"http://127.0.0.1:{8100 + offset}"
         with mufakat.sync.connect(queue_node, token="and-this-as-well") as client, client.lock("report"):
             client.queue("jobs").send("first")
-            client.cache().put("answer", 42)
+            warm_up(client)
+            with without_the_loop(client):
+                client.cache().put("answer", 42)
         with redis.Redis("127.0.0.1", 6380 + offset, password="and-this-as-well") as cache:
             assert cache.get("answer") == b"42"
         back_up(tmp_path / "host1" / "mufakat-queue.env")

@@ -1,6 +1,7 @@
 """Tests the calls that a sync client sends from the caller's own thread."""
 
 import asyncio
+import errno
 import os
 import signal
 import sys
@@ -188,6 +189,16 @@ async def test_socket_that_was_closed_while_idle_gets_no_request():
             assert await in_thread(client.cache().put, "k", 1) == 7
 
 
+async def test_read_on_a_closed_socket_does_not_blame_the_node():
+    async with scripted() as (client, node):
+        await in_thread(client.cache().get, "k")
+        node.asked[0].socket._req.transport.abort()
+        await eventually(lambda: pool_of(client)._idle[-1]._wait_ms(0))
+
+        with patch.object(client._client.unbound_calls.nodes, "avoid", side_effect=AssertionError):
+            assert await in_thread(client.cache().get, "k") == 1
+
+
 async def test_closing_the_client_ends_a_waiting_write():
     async with scripted() as (client, node):
         putting = in_thread(client.cache().put, "k", 1)
@@ -206,6 +217,14 @@ async def test_miss_uses_the_fill_lease_of_its_only_read():
 
         assert [each.operation for each in node.asked] == ["cache.get", "cache.put"]
         assert node.values_of("cache.put", "lease") == [5]
+
+
+async def test_cached_function_waits_for_a_slow_node_as_long_as_a_link_would(monkeypatch):
+    monkeypatch.setattr(breaker, "NODE_TIMEOUT_SECONDS", 0.25)
+    async with scripted() as (client, node):
+        await in_thread(client.cache().get_or_set, "key", len)
+
+        assert node.asked[0].options["timeout_ms"] == 500
 
 
 async def test_cached_function_does_not_wait_for_a_hung_node(monkeypatch):
@@ -256,7 +275,7 @@ def test_write_leaves_a_frozen_node_and_runs_once(running, nodes, key):
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGUSR1")
 def test_timeout_error_of_a_signal_handler_reaches_the_caller(client, key):
     def on_signal(*_):
-        raise TimeoutError("mine")
+        raise TimeoutError(errno.ETIMEDOUT, "mine")
 
     before = signal.signal(signal.SIGUSR1, on_signal)
     try:

@@ -19,7 +19,7 @@ from .._system_threads import in_new_thread
 from ..backoff import Backoff
 from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
 from .link import NodeLost, Reader, timeout_ms
-from .websocket import WebSocketLink
+from .websocket import CHECK_SECONDS, WebSocketLink
 
 #: Maximum number of sockets beside one link. More threads gain more from sharing the link's frames.
 SOCKETS_MAX = 4
@@ -66,7 +66,7 @@ class BlockingPool:
     def attempt(
         self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float
     ) -> FirstAttempt | None:
-        """Sends a request, and blocks until its outcome is known. Returns None if the request was not sent."""
+        """Sends a request, and blocks until its outcome is known. Returns None if the link must send it."""
         # A C program may fork without running Python's handlers. Two processes would then swap their responses.
         if not self._link.is_open or os.getpid() != self._process:
             return None
@@ -88,6 +88,9 @@ class BlockingPool:
             is_reusable = True
             return FirstAttempt(self._link, key, socket.waited_s, status, fields)
         except NodeLost as lost:
+            if key is None and socket.waited_s < min(seconds, CHECK_SECONDS):
+                # A proxy may have closed only this socket. The link can repeat a read, and shows if the node is gone.
+                return None
             return FirstAttempt(self._link, key, socket.waited_s, lost=lost)
         finally:
             if is_reusable:

@@ -175,8 +175,9 @@ class BlockingSocket:
         return None
 
     def _translated(self, error: OSError) -> Exception:
-        # An error without a number comes from a signal handler of the program, which often raises `TimeoutError`.
-        return error if error.errno is None else self._lost(f"the connection broke: {error}")
+        # A socket that never waits raises neither of these. They come from a signal handler of the program.
+        is_foreign = error.errno is None or isinstance(error, TimeoutError)
+        return error if is_foreign else self._lost(f"the connection broke: {error}")
 
     def _lost(self, why: str) -> NodeLost:
         return NodeLost(f"{self._link.address}: {why}")

@@ -24,6 +24,7 @@ from ..errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavaila
 from .blocking_pool import FirstAttempt
 from .calls import Calls, now_s
 from .link import Undo
+from .websocket import CHECK_SECONDS
 
 #: Timeout for a request that does not wait for other clients. It is under a second, but long enough for a restart
 #: of the cache's leader: the new leader delays writes for 0.65 s, until the nodes' read leases have expired.
@@ -63,7 +64,8 @@ class Breaker:
 
     def __init__(self, calls: Calls, name: str, operation: str, body: Mapping[str, Any]) -> None:
         self._calls = Calls(calls.nodes, min(ANSWER_SECONDS, calls.seconds))
-        self.attempt_seconds: float = min(NODE_TIMEOUT_SECONDS, self._calls.seconds)
+        #: The longest wait for one node. A link notices a timeout only in its next check.
+        self.attempt_seconds: float = min(NODE_TIMEOUT_SECONDS + CHECK_SECONDS, self._calls.seconds)
         self._name = name
         self._probe_request = operation, body
         self._available = asyncio.Event()

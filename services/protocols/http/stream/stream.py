@@ -230,8 +230,8 @@ class Stream:
         self._on_disconnect: list[Callable[[], None]] = []
         #: The timeout around the loop that reads frames, or None. At shutdown, it is made to expire to end the loop.
         self._listening: asyncio.Timeout | None = None
-        #: True from the start of a frame until the reading task has finished with that frame.
-        self._is_busy = False
+        #: The current message, from its start until the reading task has finished with it.
+        self._current: object = None
         self._pinging: asyncio.TimerHandle
 
     def is_disconnected(self) -> bool:
@@ -283,7 +283,7 @@ class Stream:
         async with asyncio.timeout(None) as self._listening:
             try:
                 async for message in self._socket:
-                    is_begun, self._is_busy = self._is_busy, True
+                    is_begun, self._current = message is self._current, message
                     if message.type is WSMsgType.BINARY:
                         raise bad_request("This frame is binary; send text.")
                     if intake.is_large(message):
@@ -296,7 +296,7 @@ class Stream:
                             await self._socket.pong(message.data)
                     # Otherwise an idle stream would keep its last frame in memory.
                     del message
-                    self._is_busy = False
+                    self._current = None
             finally:
                 self._listening = None
                 intake.close()
@@ -348,11 +348,11 @@ class Stream:
 
     def _begin_early(self, message: Any) -> None:
         """Starts a frame with one request before the reading task wakes. That task handles all other frames."""
-        if self._is_busy or message.type is not WSMsgType.TEXT:
+        if self._current is not None or message.type is not WSMsgType.TEXT:
             return
         asked = only_request_in(message.data) if message.data.isascii() else None
         if asked is not None and asked.id not in self._tasks:
-            self._is_busy = True
+            self._current = message
             self._begin(asked, is_alone=True)
 
     async def _begin_all(self, requests: list[StreamRequest]) -> None:
