@@ -49,6 +49,7 @@ def _celery(url: str, name: str, handle: Callable[[str], None]) -> Iterator[Role
         # Celery detects the quorum queue, and then sets its prefetch limit per consumer, as these queues require.
         app.conf.update(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
     else:
+        # The import registers the transport for `mufakat://`.
         import mufakat.celery  # noqa: F401
     # `prefork` is the default pool. With `threads`, some versions delay acknowledgements until the event loop wakes.
     worker = ["worker", "--pool=prefork", f"--concurrency={CONCURRENCY}"]

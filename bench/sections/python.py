@@ -1,4 +1,4 @@
-"""Measures what a Python program gets: cache calls beside redis-py, and jobs beside Celery on RabbitMQ."""
+"""Compares our library with redis-py, and our workers with Celery on Mufakat and on RabbitMQ."""
 
 import json
 import os

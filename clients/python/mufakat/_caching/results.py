@@ -179,13 +179,13 @@ def result_type_of(function: Callable[..., Any], given: Any) -> ResultType:
     """Returns the type `given`, unless it is `Any`. In that case, returns the function's annotated result type."""
     if given is not Any:
         return ResultType((given,))
-    # Ignore errors, because a callable object may lack the attributes of a function.
     try:
         # Each attribute access creates a new bound method, so use the underlying function as the cache key.
         function = getattr(function, "__func__", function)
         if (known := _result_types.get(function)) is None:
             known = _result_types[function] = _read(function)
     except Exception:
+        # A callable object may lack the attributes of a function.
         return UNANNOTATED
     return known
 

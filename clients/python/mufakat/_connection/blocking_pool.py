@@ -21,7 +21,7 @@ from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
 from .link import NodeLost, Reader, timeout_ms
 from .websocket import CHECK_SECONDS, WebSocketLink
 
-#: Maximum number of sockets beside one link. More threads gain more from sharing the link's frames.
+#: Maximum number of sockets beside one link. Further threads share the link.
 SOCKETS_MAX = 4
 #: A socket is opened after this many calls have found no idle one. A short script thus needs only the link.
 CALLS_MIN = 20
@@ -82,6 +82,7 @@ class BlockingPool:
                 return None
             # After an interruption such as Ctrl-C, the next request would get the response to this one.
             is_reusable = False
+            # A read skips this system call, because it is safe to repeat.
             if key is not None and not socket.is_intact():
                 return None
             status, fields = socket.ask(frame, seconds)

@@ -78,7 +78,7 @@ class Calls:
         #: Number of calls in progress, and an event that is set when the number drops to 0.
         self._pending = 0
         self._idle: asyncio.Event | None = None
-        #: Yields texts that no other call or client has.
+        #: Yields unique idempotency keys, without a prefix.
         self.keys: Iterator[str] = map((token_hex(8) + "-%d").__mod__, count())
 
     def new_key(self, wait: float = 0.0) -> str:
@@ -240,7 +240,7 @@ class Calls:
             answer = await link.ask(operation, body, key, seconds, undo, wait)
         except NodeLost as lost:
             return self.on_lost(group, link, lost)
-        return answer.body if answer.status == 200 else self._result_of(group, link, answer, now_s() - began_s)
+        return self._result_of(group, link, answer, now_s() - began_s)
 
     def _result_of(
         self, group: str, link: Link, outcome: Answer | NodeLost, took_s: float

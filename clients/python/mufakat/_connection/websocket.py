@@ -73,7 +73,7 @@ EVENT = 100
 SOCKET_ID = 0
 #: A request of these operations may have a large frame of its own.
 LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
-#: A shorter read without other pending requests is written at once. The writing task would add a tenth to its time.
+#: A read below this size is written at once if no other request is pending. That saves the writing task.
 LONE_BYTES = 512
 
 _decode = msgspec.json.Decoder(Frame).decode
