@@ -11,6 +11,7 @@ up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from itertools import islice, takewhile
 
 import msgspec
@@ -86,21 +87,31 @@ async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> N
             await node.wait_until(lambda: node.leads)
         now_ms = context.wall_clock.now_ms()
         since_ms = period.since(now_ms, context.environment.clock_ms())
-        # While a node lacks space, the schedules stay due, and fire late.
-        if shortage(context, node) is None and await _fire_due(node, now_ms, since_ms, times):
+        due = _ready_to_fire(context, node, now_ms)
+        if await _fire_due(node, due, now_ms, since_ms, times):
             continue
         next_ms = store_of(node).schedules.next_ms()
         until_s = POLL_S if next_ms is None else (next_ms - now_ms) / 1000
-        # Sleep until the next due time. If that time has passed, the proposal failed, so pause before the retry.
+        # Sleep until the next due time. If that time has passed, a schedule could not fire, so pause first.
         await asyncio.sleep(min(until_s, aligned(POLL_S)) if until_s > 0 else POLL_S)
 
 
-async def _fire_due(node: Replica[QueueMachine], now_ms: int, since_ms: int, times: SharedTimes) -> bool:
+def _ready_to_fire(context: NodeContext, node: Replica[QueueMachine], now_ms: int) -> list[Scheduled]:
+    """Returns the next due schedules. While a node lacks space for a queue, its schedules stay due, and fire late."""
+    if shortage(context, node) is not None:
+        return []
+    has_space = cache(lambda queue: shortage(context, node, [queue]) is None)
+    due = (each for each in store_of(node).schedules.due(now_ms) if has_space(each.said.queue))
+    return [*islice(due, PROPOSALS_MAX * FIRED_MAX)]
+
+
+async def _fire_due(
+    node: Replica[QueueMachine], due: list[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
+) -> bool:
     """Proposes firings for the due schedules, and returns True if at least one proposal succeeded.
 
     Several entries are proposed concurrently, so that they wait for the disk writes together.
     """
-    due = [*islice(store_of(node).schedules.due(now_ms), PROPOSALS_MAX * FIRED_MAX)]
     proposals: list[asyncio.Task[bool]] = []
     while due and len(proposals) < PROPOSALS_MAX:
         firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times))])
