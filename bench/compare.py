@@ -24,7 +24,7 @@ from bench.checkout import temporary_worktree
 from bench.formats import spread
 from bench.measure import alternate
 from bench.program import run_program
-from bench.scenarios import PEER_USERS, WANTED, Case
+from bench.scenarios import PEER_USERS, STREAM_CASES, Case
 from bench.systems.mufakat import GROUPS, Mufakat
 from mufakat_server.common.system.runtime import run
 
@@ -80,7 +80,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=1.0)
     options = parser.parse_args()
     by_http = [Case(work=work, users=users) for work, users in product(Mufakat.works, PEER_USERS)]
-    cases = [case for case in (WANTED if options.stream else by_http) if options.only in (None, case.work)]
+    cases = [case for case in (STREAM_CASES if options.stream else by_http) if options.only in (None, case.work)]
     if not cases:
         parser.error(f"{options.only} is measured only {'without' if options.stream else 'with'} --stream")
     with temporary_worktree(options.commit, options.python) as base:

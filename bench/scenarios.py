@@ -78,15 +78,14 @@ def _native(work: str, users: int, **fields: int) -> Case:
     return Case(work=work, users=users, is_native=True, **fields)
 
 
-#: The main comparison: a load -> our wanted rate, divided by the rate of the peer.
-WANTED = {
-    _native(WRITE, 1): 1.1, _native(WRITE, 8): 1.1, _native(WRITE, 256): 1.6, _native(READ, 64): 3.2,
-    _native(FIRST_READ, 64): 1.8, _native(FEW_WRITES, 64): 2.0, _native(HALF_WRITES, 64): 1.1,
-    _native(LOCK_CYCLE, 1): 1.0, _native(LOCK_CYCLE, 64): 1.4, _native(CONTENDED_LOCK, 16): 1.9,
-    _native(SEND, 1): 1.0, _native(SEND, 256): 0.8, _native(QUEUE_CYCLE, 64): 1.0,
-}  # fmt: skip
-#: All rows of that comparison. The last has no goal, because one Redis server does not replicate.
-PEER_CASES = (*WANTED, _native(REDIS_FEW_WRITES, 64))
+#: The main comparison, with etcd and NATS.
+STREAM_CASES = (
+    _native(WRITE, 1), _native(WRITE, 8), _native(WRITE, 256), _native(READ, 64), _native(FIRST_READ, 64),
+    _native(FEW_WRITES, 64), _native(HALF_WRITES, 64), _native(LOCK_CYCLE, 1), _native(LOCK_CYCLE, 64),
+    _native(CONTENDED_LOCK, 16), _native(SEND, 1), _native(SEND, 256), _native(QUEUE_CYCLE, 64),
+)  # fmt: skip
+#: All rows of its table. The last stays out of the chart, because one Redis server does not replicate.
+PEER_CASES = (*STREAM_CASES, _native(REDIS_FEW_WRITES, 64))
 #: Loads that all systems can sustain. The users only limit the operations that are in progress.
 FIXED_RATES = [
     _native(WRITE, 256, rate=1_000), _native(LOCK_CYCLE, 256, rate=500), _native(SEND, 256, rate=1_000),

@@ -19,8 +19,8 @@ from bench.scenarios import (
     SCALING_SETUPS,
     SCALING_USERS,
     SCALING_WORKS,
+    STREAM_CASES,
     USERS,
-    WANTED,
     WORKS,
     Case,
     of_peer,
@@ -99,8 +99,8 @@ def _scaling(results: Results) -> Figure:
 def _peers(results: Results) -> Figure:
     figure = Figure(figsize=(10, 3.9), layout="constrained")
     axes = figure.add_subplot()
-    labels = [f"{case.work}, {case.users} at once ({of_peer(case).system})" for case in WANTED]
-    ratios = [ratio(results["peers"], case) or math.nan for case in WANTED]
+    labels = [f"{case.work}, {case.users} at once ({of_peer(case).system})" for case in STREAM_CASES]
+    ratios = [ratio(results["peers"], case) or math.nan for case in STREAM_CASES]
     bars = axes.barh(labels, ratios, 0.65, color=[_TEAL if each >= 1 else _GREY for each in ratios])
     axes.bar_label(bars, fmt="%.2f", padding=-28, fontsize=9, color="white", fontweight="bold")
     axes.axvline(1, color=_COLORS[-1], linewidth=0.8, zorder=0)

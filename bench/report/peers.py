@@ -5,7 +5,7 @@ from statistics import median
 
 from bench.formats import number, table, with_range
 from bench.results import Point, Section
-from bench.scenarios import FIXED_RATES, OURS, PEER_CASES, SUSTAINED, WANTED, Case, of_peer
+from bench.scenarios import FIXED_RATES, OURS, PEER_CASES, SUSTAINED, Case, of_peer
 
 #: A run has kept a fixed rate if it has completed this share of its planned operations.
 KEPT_RATE_MIN = 0.95
@@ -34,13 +34,12 @@ def ratio(section: Section, case: Case) -> float | None:
 def ratio_table(section: Section, cases: Iterable[Case] = PEER_CASES) -> str:
     def row(case: Case) -> list[str]:
         peer, found = of_peer(case), ratio(section, case)
-        is_missed = found is not None and round(found, 2) < WANTED.get(case, 0)
         return [
             case.work, str(case.users), peer.system, rates(section.runs_of(case)), rates(section.runs_of(peer)),
-            "-" if found is None else f"{found:.2f}", f"{WANTED.get(case, '-')}{', missed' if is_missed else ''}",
+            "-" if found is None else f"{found:.2f}",
         ]  # fmt: skip
 
-    return table(["operation", "users", "peer", OURS, "the peer", "ratio", "our goal"], map(row, cases))
+    return table(["operation", "users", "peer", OURS, "the peer", "ratio"], map(row, cases))
 
 
 def fixed_rate_table(section: Section) -> str:

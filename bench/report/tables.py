@@ -24,8 +24,8 @@ from bench.scenarios import (
     SCALING_USERS,
     SCALING_WORKS,
     SINGLE_WORKS,
+    STREAM_CASES,
     USERS,
-    WANTED,
     WORKS,
     Case,
     Scenario,
@@ -82,13 +82,13 @@ def _headline(results: Results) -> str:
     peers = results["peers"]
 
     def per_second(work: str, share: float = 1) -> str:
-        case = max((case for case in WANTED if case.work == work), key=lambda case: case.users)
+        case = max((case for case in STREAM_CASES if case.work == work), key=lambda case: case.users)
         if not (runs := peers.runs_of(case)):
             raise ValueError(f"The runs of '{work}' are missing. Run `make bench ONLY=peers`.")
         return number(share * median(run.per_second for run in runs), 2)
 
     def ratios(peer: str) -> str:
-        found = [each for case in WANTED if of_peer(case).system == peer and (each := ratio(peers, case))]
+        found = [each for case in STREAM_CASES if of_peer(case).system == peer and (each := ratio(peers, case))]
         if not found:
             raise ValueError(f"The runs of {peer} are missing. Run `make bench ONLY=peers`.")
         return f"{min(found):.1f} to {max(found):.1f}"
@@ -152,10 +152,6 @@ def _by_work(
 def _users(results: Results) -> str:
     rows = {str(users): {"users": users} for users in USERS}
     return _by_work(results, "users", {**rows, f"{Case.users}, values of 64 kB": {"value_bytes": 64_000}})
-
-
-def _others(results: Results) -> str:
-    return _by_work(results, "system", {name: {"system": name} for name in (OURS, *OTHER_PEERS)})
 
 
 def _other_latency(results: Results) -> str:
@@ -259,15 +255,15 @@ def _cpu(results: Results) -> str:
 
     def row(work: str) -> list[str]:
         leader_us = [[run.leader_us for run in runs_of(Case(work=work, users=each))] for each in (few, many)]
-        return [work, *map(with_range, leader_us), number(1e6 / median(leader_us[-1]), 2)]
+        return [work, *map(with_range, leader_us)]
 
-    head = ["operation", f"µs, {few} users", f"µs, {many} users", "derived limit per second"]
+    head = ["operation", f"µs, {few} users", f"µs, {many} users"]
     return table(head, (row(work) for work in WORKS if work != READ))
 
 
 #: The name in a marker -> the function that generates the block.
 BLOCKS: Mapping[str, Callable[[Results], str]] = {
-    "headline": _headline, "host": _host, "scaling": _scaling, "users": _users, "others": _others,
+    "headline": _headline, "host": _host, "scaling": _scaling, "users": _users,
     "peers": lambda results: ratio_table(results["peers"]),
     "fixed rate": lambda results: fixed_rate_table(results["peers"]),
     "sustained": lambda results: sustained_table(results["sustained"]),

@@ -29,7 +29,8 @@ SYSTEMS: dict[str, System] = {
 }
 #: The errors of a system that does not start or stops working.
 FAILURES = (Missing, Refused, OSError, SubprocessError)
-CASES = [case for scenario in SCENARIOS.values() for case in scenario.cases]
+#: With more than one user, the Python generator would limit the other systems, so the docs omit those figures.
+CASES = [case for each in SCENARIOS.values() for case in each.cases if case.system == OURS or case.users == 1]
 
 
 def with_peers(cases: Iterable[Case]) -> list[Case]:

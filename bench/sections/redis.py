@@ -6,7 +6,8 @@ from bench.redis_benchmark import BULLMQ, LOADS, Row, measure_row, prepare_jobs,
 from bench.results import Section
 from bench.systems import bullmq
 
-_COMMANDS = ("`SET`", "`SET`, pipelines of 16", "`GET`", "`GET` of a missing key", "`EVAL` that increments one key")
+#: Without pipelines, `redis-benchmark` itself limits the rate of reads on two processors.
+_COMMANDS = ("`SET`", "`SET`, pipelines of 16", "`GET`, pipelines of 16", "`EVAL` that increments one key")
 
 
 def measure(section: Section) -> None:

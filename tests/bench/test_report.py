@@ -20,8 +20,8 @@ from bench.scenarios import (
     RABBITMQ,
     REDIS,
     REPLICATED_REDIS,
+    STREAM_CASES,
     SUSTAINED,
-    WANTED,
     Case,
 )
 from bench.sections.load import CASES, by_cluster, with_peers
@@ -101,12 +101,9 @@ def test_a_peer_is_chosen_by_its_full_name_or_by_its_product(text, peers):
     assert peers == peers_named(text)
 
 
-@pytest.mark.parametrize(
-    ("theirs", "end"),
-    [([90, 100, 500], "| 1.10 | 1.1 |"), ([110], "| 1.00 | 1.1, missed |"), ([], "| - | - | 1.1 |")],
-)
-def test_a_ratio_is_that_of_the_medians_and_a_missed_goal_is_marked(theirs, end):
-    ours, peer = with_peers([next(iter(WANTED))])
+@pytest.mark.parametrize(("theirs", "end"), [([90, 100, 500], "| 1.10 |"), ([110], "| 1.00 |"), ([], "| - | - |")])
+def test_a_ratio_is_that_of_the_medians(theirs, end):
+    ours, peer = with_peers([STREAM_CASES[0]])
     runs = [(ours, 110), *((peer, rate) for rate in theirs)]
     points = [Point(case=case, per_second=rate, p50=1, p99=1) for case, rate in runs]
 
