@@ -34,6 +34,10 @@ class Limited(Struct):
     limit_value: int | UnsetType = UNSET
 
 
+class RelayFailure(Struct):
+    untrusted_certificate: bool | UnsetType = UNSET
+
+
 class OutOfBounds(Struct):
     prefixes: list[str] | UnsetType = UNSET
 
@@ -196,7 +200,7 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "unreachable": ErrorSpec(
         503, "This node cannot reach the requested node, so the request was not executed. Use another node.",
-        "This node cannot reach the target of `/stream?node=` or `/relay/`. Not executed.", 1,
+        "This node cannot reach the target of `/stream?node=` or `/relay/`. Not executed.", 1, RelayFailure,
     ),
     "not_ready": ErrorSpec(
         503, "This node cannot serve all its groups yet. Use another node, or retry later.",

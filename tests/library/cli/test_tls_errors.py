@@ -66,7 +66,8 @@ async def test_nodes_that_the_gateway_distrusts_are_not_reported_as_down():
         if "node" not in request.query:
             return await handler(request)
         await (socket := web.WebSocketResponse()).prepare(request)
-        await socket.send_json([[0, 502, {"reason": "unreachable", "detail": "The certificate of it is old."}]])
+        error = {"reason": "unreachable", "detail": "It is old.", "untrusted_certificate": True}
+        await socket.send_json([[0, 503, error]])
         return socket
 
     node = ScriptedNode(node_status=LEADERLESS)
@@ -76,5 +77,5 @@ async def test_nodes_that_the_gateway_distrusts_are_not_reported_as_down():
         (answers,) = await site.ask_all("node.status")
 
     assert [each.what + each.advice for each in findings_of(answers, {}, [], LOCAL, ["lock"])] == [
-        f'{id} runs, but cannot be queried. a reports: "The certificate of it is old".' for id in "bcd"
+        f'{id} runs, but cannot be queried. a reports: "It is old".' for id in "bcd"
     ]

@@ -84,8 +84,8 @@ class NotRelayed(Unreachable):
 
     def __init__(self, body: Mapping[str, Any]) -> None:
         super().__init__(body["detail"])
-        #: True if the other node is running. The reason `unreachable` also covers an untrusted certificate.
-        self.is_running: bool = body["reason"] in ("unauthenticated", "forbidden") or "certificate of" in str(self)
+        #: True if the other node is running.
+        self.is_running: bool = body["reason"] in ("unauthenticated", "forbidden") or "untrusted_certificate" in body
 
 
 class NoWebSocket(Exception):

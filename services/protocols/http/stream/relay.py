@@ -111,7 +111,7 @@ class Relays:
         if isinstance(failure, aiohttp.ClientConnectorCertificateError):
             problem = certificate_problem(failure.certificate_error, "MUFAKAT_TLS_CA")
             detail = f"This node does not trust the certificate of `{hop.node_id}`: {problem}."
-            raise refused("unreachable", detail) from failure
+            raise refused("unreachable", detail, untrusted_certificate=True) from failure
         detail = f"The node `{hop.node_id}` cannot be reached from here; use another node."
         raise refused("unreachable", detail) from failure
 
