@@ -27,7 +27,7 @@ def ask(address: Address, path: str, body: object = None) -> Any:
 
 
 def replace(nodes: Nodes, follower: int) -> float:
-    """Follows the steps for a node with a wiped disk in docs/membership.md. Returns the seconds of the copy."""
+    """Follows the steps for a wiped disk in docs/operate/membership.md. Returns the seconds of the copy."""
     id, other = nodes.ids[follower], nodes.addresses[follower - 1]
     nodes.kill(follower)
     shutil.rmtree(nodes.home / id)

@@ -66,7 +66,7 @@ def beside(*peers: str) -> Scenario:
     return Scenario("How fast are Redis and RabbitMQ?", work=WORKS, users=PEER_USERS, system=(OURS, *peers))
 
 
-#: The scenarios of the section `load`.
+#: The scenarios of the Python generator. `make bench ONLY=name` prints the table of one.
 SCENARIOS = {
     "users": Scenario("How do throughput and latency grow with the users?", work=WORKS, users=USERS),
     "value size": Scenario("What do larger values cost?", work=(WRITE, READ), value_bytes=(100, 64_000)),

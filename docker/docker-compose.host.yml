@@ -1,4 +1,4 @@
-# One node with all three services. The other nodes run on other hosts (docs/deployment.md).
+# One node with all three services. The other nodes run on other hosts (docs/operate/deployment.md).
 #
 #     docker compose -f docker-compose.host.yml up --build --detach
 #

@@ -305,8 +305,8 @@ services:
     profiles: [monitoring]
 
 volumes:
-  # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/security.md), and unless
-  # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/security.md).
+  # This empty volume is mounted unless MUFAKAT_CERTS names a folder with certificates (docs/operate/tls.md), and unless
+  # MUFAKAT_TOKEN_MOUNT names the folder of the token file (docs/operate/security.md).
   certs:
   cluster-id:
   node1:

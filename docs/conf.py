@@ -22,7 +22,7 @@ copyright = "the authors of Mufakat, under the Apache License 2.0"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 root_doc = "docs/index"
 include_patterns = [
-    "docs/*.md", "CHANGELOG.md", ".github/[CS]*.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
+    "docs/**.md", "CHANGELOG.md", ".github/[CS]*.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md",
     "raft/payloads/DESIGN.md", "raft/admission/DESIGN.md", "raft/health/DESIGN.md", "tests/scenarios/README.md",
     "services/base/node/space/DESIGN.md",
 ]  # fmt: skip

@@ -44,7 +44,10 @@ from mufakat_server.services.protocols.redis.table import COMMANDS
 
 FOLDER = Path(__file__).resolve().parent
 #: Pages that contain generated tables.
-PAGES = ("http-api.md", "guarantees.md", "limits.md", "settings.md", "coherence.md", "redis.md")
+PAGES = (
+    "reference/http-api.md", "reference/limits.md", "reference/settings.md", "reference/redis-commands.md",
+    "internals/coherence.md",
+)  # fmt: skip
 
 #: Fields that any response may have. The page describes them once, so the tables omit them.
 _OF_EVERY_ANSWER = frozenset({"ok", "replayed", "detail", "reason"})
@@ -77,7 +80,7 @@ def families() -> tuple[str, ...]:
 
 
 def refusals() -> Iterator[str]:
-    """Yields the table of errors, without the advice on retries, which docs/http-clients.md gives by status."""
+    """Yields the table of errors. The advice on retries is in docs/clients/http-clients.md."""
     yield "| error | meaning |"
     yield "|---|---|"
     for reason, refusal in REFUSALS.items():

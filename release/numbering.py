@@ -11,9 +11,9 @@ VERSION_FILE = "clients/python/mufakat_cli/version.py"
 CHANGELOG = "CHANGELOG.md"
 CHART = "docker/kubernetes/Chart.yaml"
 #: This page has the table of formats. A release gives its number to the row "unreleased".
-UPGRADING = "docs/upgrading.md"
+UPGRADING = "docs/operate/upgrading.md"
 #: These pages say "The version is 1.2.3", or use it as the tag of an image.
-PAGES = ("README.md", "docs/guarantees.md", "docs/kubernetes.md", "docs/kustomize.md")
+PAGES = ("README.md", "docs/concepts/guarantees.md", "docs/operate/kubernetes.md", "docs/operate/kustomize.md")
 
 #: The semantic versions that are also normalized versions of Python packages (PEP 440).
 _NUMBER = r"(?:0|[1-9][0-9]*)"

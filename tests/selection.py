@@ -29,7 +29,7 @@ _MODULE_MARKS = re.compile(r"^pytestmark = (.*(?:\n .*)*)", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=TIERS, help="run only the tests of this tier; see docs/testing.md")
+    parser.addoption("--tier", choices=TIERS, help="run only the tests of this tier; see docs/internals/testing.md")
     parser.addoption("--no-empty-run", action="store_true", help="fail if all tests are skipped")
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.simulation.planted import load_bugs
 
 TESTS = Path(__file__).parent
-PAGE = (TESTS.parent / "docs" / "testing.md").read_text("utf-8")
+PAGE = (TESTS.parent / "docs/internals/testing.md").read_text("utf-8")
 CHECKLIST = (TESTS / "CHECKLIST.md").read_text("utf-8")
 #: Pairs of (bug number, the test or planted bug that covers it).
 ROWS = [
@@ -56,7 +56,7 @@ def test_an_invalid_reference_is_detected(wrong):
 
 
 def test_the_paths_in_the_testing_page_exist():
-    """Paths in docs/testing.md are relative to the repository root."""
+    """Paths in docs/internals/testing.md are relative to the repository root."""
     named = re.findall(r"`((?:tests|services|raft|common)/[\w./*]+)`", PAGE)
 
     assert named

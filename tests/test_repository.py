@@ -15,7 +15,7 @@ from tests.simulation.planted import load_bugs
 ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 TOP_PAGES = [*sorted(path.name for path in ROOT.glob("*.md")), ".github/CONTRIBUTING.md", ".github/SECURITY.md"]
-PAGES = [*(ROOT / name for name in TOP_PAGES), *ROOT.glob("docs/*.md")]
+PAGES = [*(ROOT / name for name in TOP_PAGES), *ROOT.glob("docs/**/*.md")]
 
 #: The help text of each make target.
 HELP = dict(re.findall(r"^([a-z-]+):.*?## (.+)$", MAKEFILE, re.MULTILINE))
@@ -63,22 +63,6 @@ def test_dockerignore_includes_all_sources_of_the_server():
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]["targets"]["wheel"]
     needed = ("pyproject.toml", "README.md", "LICENSE", wheel["hooks"]["custom"]["path"], *wheel["only-include"])
     assert [name for name in needed if not any(Path(name).is_relative_to(each) for each in given)] == []
-
-
-def anchors_of(page: Path) -> set[str]:
-    """Returns the anchors that code hosts and the docs site generate from the page's headings."""
-    headings = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-@pytest.mark.parametrize("page", ["README.md", "clients/python/README.md"])
-def test_readme_links_resolve(page):
-    """tests/docs/test_site.py checks the links of all other pages."""
-    links = re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", (ROOT / page).read_text("utf-8"))
-    targets = [((ROOT / page).parent / name if name else ROOT / page, anchor) for name, anchor in links]
-
-    assert [target for target, _ in targets if not target.exists()] == []
-    assert [(target.name, anchor) for target, anchor in targets if anchor and anchor not in anchors_of(target)] == []
 
 
 @pytest.mark.parametrize("page", TOP_PAGES)

@@ -12,7 +12,7 @@ import (
 // A node rejects frames above 1 MiB.
 const frameBytesMax = 512 << 10
 
-// A stream is a WebSocket to one Mufakat node (docs/http-api.md). Waiting requests share a frame.
+// A stream is a WebSocket to one Mufakat node (docs/reference/http-api.md). Waiting requests share a frame.
 type stream struct {
 	socket   *websocket.Conn
 	requests chan []byte

@@ -1,4 +1,4 @@
-"""Draws the charts of docs/performance.md. A mark shows the median of the runs, and a whisker their range."""
+"""Draws the charts of docs/concepts/performance.md. A mark shows the median, and a whisker the range."""
 
 import hashlib
 import math

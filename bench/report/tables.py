@@ -1,7 +1,7 @@
 """Generates the measured blocks of the pages. Only the text between two markers is replaced:
 
-    <!-- measured: users -->
-    <!-- end of users -->
+    <!-- measured: peers -->
+    <!-- end of peers -->
 """
 
 import re
@@ -35,7 +35,7 @@ from bench.scenarios import (
 from bench.sections import dataset
 from bench.systems import FEW_WRITES, LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
 
-PAGES = (HERE / "README.md", HERE / "docs" / "performance.md", HERE / "docs" / "sizing.md")
+PAGES = (HERE / "README.md", HERE / "docs/concepts/performance.md", HERE / "docs/operate/sizing.md")
 
 BLOCK = re.compile(r"<!-- measured: (?P<name>[a-z ]+) -->.*?<!-- end of (?P=name) -->", re.DOTALL)
 #: Headings for the fields of a case whose names are not clear enough.
@@ -99,7 +99,7 @@ def _headline(results: Results) -> str:
         f"{per_second(LOCK_CYCLE)} locks or {per_second(QUEUE_CYCLE)} "
         f"acknowledged messages per second over the stream. In short runs, Mufakat reaches {ratios(ETCD)} "
         f"times the rate of etcd, and {ratios(NATS)} times that of NATS JetStream "
-        "([performance](docs/performance.md))."
+        "([performance](docs/concepts/performance.md))."
     )
 
 
@@ -113,16 +113,16 @@ def _host(results: Results) -> str:
 
     def item(setup: str, names: list[str]) -> str:
         fsync_ms = number(median(results[name].machine.fsync_us for name in names) / 1000, 2)
-        subjects = "; ".join(_SUBJECTS[name] for name in names)
-        text = f"- {setup}, {fsync_ms} ms per fsync of 4 KiB. Used for: {subjects}."
+        text = f"- {setup}, {fsync_ms} ms per fsync of 4 KiB."
+        if len(setups) > 1:
+            text += f" Used for: {'; '.join(_SUBJECTS[name] for name in names)}."
         return _paragraph(text).replace("\n", "\n  ")
 
     effort = results["peers"].effort
     text = _paragraph(
-        "`make bench` measured these figures. A cell has the median and the range of alternating runs. Unless a "
-        f"table says otherwise, these are {effort.rounds} runs of {effort.native_seconds:g} s with the Go generator, "
-        f"and of {results['load'].effort.seconds:g} s with other generators. In each run, all servers and their "
-        "clients shared one machine. Compare rates only within one of these setups:"
+        f"`make bench` alternates the systems. Unless a table says otherwise, a figure has {effort.rounds} runs of "
+        f"{effort.native_seconds:g} s with the Go generator, or of {results['load'].effort.seconds:g} s with other "
+        "generators. All servers and their clients shared one machine, so compare rates only within one setup:"
     )
     return "\n".join([text, "", *(item(*each) for each in setups.items())])
 
@@ -137,26 +137,13 @@ def _scaling(results: Results) -> str:
     return table([f"{users:,} users ({runs})", *SCALING_WORKS], rows)
 
 
-def _by_work(
-    results: Results, heading: str, rows: Mapping[str, Mapping[str, object]], works: Sequence[str] = WORKS,
-    cell: Callable[[Sequence[Point]], str] = rates,
-) -> str:  # fmt: skip
-    """Returns a column for each operation. `rows` has the fields of `Case` that differ from the defaults."""
-    runs_of = results["load"].runs_of
-    return table(
-        [heading, *works],
-        ([name, *(cell(runs_of(Case(work=work, **row))) for work in works)] for name, row in rows.items()),
-    )
-
-
-def _users(results: Results) -> str:
-    rows = {str(users): {"users": users} for users in USERS}
-    return _by_work(results, "users", {**rows, f"{Case.users}, values of 64 kB": {"value_bytes": 64_000}})
-
-
 def _other_latency(results: Results) -> str:
-    rows = {name: {"system": name, "users": 1} for name in (OURS, *OTHER_PEERS)}
-    return _by_work(results, "system", rows, SINGLE_WORKS, latencies)
+    runs_of = results["load"].runs_of
+    rows = (
+        [name, *(latencies(runs_of(Case(work=work, system=name, users=1))) for work in SINGLE_WORKS)]
+        for name in (OURS, *OTHER_PEERS)
+    )
+    return table(["system", *SINGLE_WORKS], rows)
 
 
 def _samples(heading: str, samples: Samples) -> str:
@@ -263,7 +250,7 @@ def _cpu(results: Results) -> str:
 
 #: The name in a marker -> the function that generates the block.
 BLOCKS: Mapping[str, Callable[[Results], str]] = {
-    "headline": _headline, "host": _host, "scaling": _scaling, "users": _users,
+    "headline": _headline, "host": _host, "scaling": _scaling,
     "peers": lambda results: ratio_table(results["peers"]),
     "fixed rate": lambda results: fixed_rate_table(results["peers"]),
     "sustained": lambda results: sustained_table(results["sustained"]),

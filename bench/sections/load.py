@@ -30,7 +30,7 @@ SYSTEMS: dict[str, System] = {
 #: The errors of a system that does not start or stops working.
 FAILURES = (Missing, Refused, OSError, SubprocessError)
 #: With more than one user, the Python generator would limit the other systems, so the docs omit those figures.
-CASES = [case for each in SCENARIOS.values() for case in each.cases if case.system == OURS or case.users == 1]
+CASES = [*SCENARIOS["users"].cases, *(case for case in SCENARIOS["others"].cases if case.users == 1)]
 
 
 def with_peers(cases: Iterable[Case]) -> list[Case]:

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values, and values.schema.json checks them.
+# docs/operate/kubernetes.md explains these values, and values.schema.json checks them.
 # `helm upgrade --reuse-values` takes the defaults from the installed chart, so a template must not need a new one.
 
 image:
@@ -20,7 +20,7 @@ repair: false
 # Runs the pods without their nodes, for `mufakat recover`. This stops the cluster.
 asleep: false
 
-# Node settings (docs/settings.md), such as `MUFAKAT_LOG_LEVEL: debug`. A change restarts one pod at a time.
+# Node settings (docs/reference/settings.md), such as `MUFAKAT_LOG_LEVEL: debug`. A change restarts one pod at a time.
 settings: {}
 
 # A Secret with MUFAKAT_CLUSTER_SECRET, and with MUFAKAT_AUTH_TOKENS or MUFAKAT_AUTH_TOKENS_FILE. By default, the chart
@@ -29,7 +29,7 @@ existingSecret: ""
 # Recommended: `helm rollback` then leaves the generated Secret as it is. The installation must run its hooks.
 protectSecret: false
 
-# It cannot change later. docs/kubernetes.md explains how to enlarge the volumes.
+# It cannot change later. docs/operate/kubernetes.md explains how to enlarge the volumes.
 storage:
   size: 10Gi
   # Empty: the default StorageClass.

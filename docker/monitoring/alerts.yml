@@ -1,4 +1,4 @@
-# Prometheus alert rules. docs/monitoring.md has a section for each alert, with its meaning, diagnosis and remedy.
+# Prometheus alert rules. docs/operate/alerts.md has a section for each alert, with its meaning, diagnosis and remedy.
 #
 # The rules work for both topologies and any group size. A normal restart triggers no alert. The labels `cluster` and
 # `instance` come from the Prometheus configuration, and all other labels come from the nodes. `critical` means that
@@ -15,7 +15,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: Its groups keep working while a majority of their nodes is up.
-          runbook: docs/monitoring.md#mufakatnodedown
+          runbook: docs/operate/alerts.md#mufakatnodedown
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeDown"
 
       # All nodes report a sick member. The range bridges the gaps between relapses. A full disk is stuck too, but
@@ -31,7 +31,7 @@ groups:
         annotations:
           summary: '{{ $labels.member }} is sick: {{ $labels.cause | reReplaceAll "_" " " }}'
           description: It is clearly worse than its peers. `mufakat doctor` shows the measurements.
-          runbook: docs/monitoring.md#mufakatnodesick
+          runbook: docs/operate/alerts.md#mufakatnodesick
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeSick"
 
       # A node that crashes every few minutes is neither down nor sick. This counter grows steadily from each start.
@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} restarts repeatedly"
           description: It has started {{ $value }} times in 30 minutes.
-          runbook: docs/monitoring.md#mufakatnoderestarts
+          runbook: docs/operate/alerts.md#mufakatnoderestarts
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeRestarts"
 
       # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: Prometheus scrapes no Mufakat node
           description: No other Mufakat alert can fire.
-          runbook: docs/monitoring.md#mufakatnotwatched
+          runbook: docs/operate/alerts.md#mufakatnotwatched
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNotWatched"
 
       # A group whose nodes are all down reports no metrics. The rule therefore remembers a group for one day, as long
@@ -68,7 +68,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} has no leader
           description: It refuses all writes and all consistent reads.
-          runbook: docs/monitoring.md#mufakatnoleader
+          runbook: docs/operate/alerts.md#mufakatnoleader
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNoLeader"
 
       - alert: MufakatNodeWithoutLeader
@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach the leader of the group {{ $labels.group }}"
           description: Other nodes can. This node refuses its clients.
-          runbook: docs/monitoring.md#mufakatnodewithoutleader
+          runbook: docs/operate/alerts.md#mufakatnodewithoutleader
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeWithoutLeader"
 
       # A rolling restart of five nodes changes the leader at most five times. The counter also rises if a node finds
@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} changes its leader often
           description: "{{ $value | printf \"%.0f\" }} times in 15 minutes. Writes wait during each change."
-          runbook: docs/monitoring.md#mufakatleaderchanges
+          runbook: docs/operate/alerts.md#mufakatleaderchanges
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatLeaderChanges"
 
       - alert: MufakatGroupDamaged
@@ -104,7 +104,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has damaged data for the group {{ $labels.group }}"
           description: The group has one replica less until the node is repaired.
-          runbook: docs/monitoring.md#mufakatgroupdamaged
+          runbook: docs/operate/alerts.md#mufakatgroupdamaged
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatGroupDamaged"
 
       - alert: MufakatPayloadsDamaged
@@ -114,7 +114,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} damaged payloads in the group {{ $labels.group }}"
           description: The node has not restored them from other nodes. Their messages may be undeliverable.
-          runbook: docs/monitoring.md#mufakatpayloadsdamaged
+          runbook: docs/operate/alerts.md#mufakatpayloadsdamaged
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatPayloadsDamaged"
 
       - alert: MufakatReleaseTooOld
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs a release that is too old for its data of {{ $labels.group }}"
           description: The group has one replica less until the node is upgraded. The data needs no repair.
-          runbook: docs/monitoring.md#mufakatreleasetooold
+          runbook: docs/operate/alerts.md#mufakatreleasetooold
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatReleaseTooOld"
 
   - name: mufakat-replication
@@ -137,7 +137,7 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} does not keep up with the group {{ $labels.group }}"
           description: It is {{ $value }} entries behind the leader, so it is not a full replica.
-          runbook: docs/monitoring.md#mufakatfollowerbehind
+          runbook: docs/operate/alerts.md#mufakatfollowerbehind
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatFollowerBehind"
 
       - alert: MufakatApplyBehind
@@ -147,7 +147,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is slow to apply the log of the group {{ $labels.group }}"
           description: "{{ $value }} committed entries are not yet applied. Its clients wait."
-          runbook: docs/monitoring.md#mufakatapplybehind
+          runbook: docs/operate/alerts.md#mufakatapplybehind
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatApplyBehind"
 
       # Peers that are down are excluded, because they have their own alert.
@@ -160,7 +160,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no connection to {{ $labels.peer }}"
           description: Another node is connected, so check the network between these two.
-          runbook: docs/monitoring.md#mufakatpeerunreachable
+          runbook: docs/operate/alerts.md#mufakatpeerunreachable
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatPeerUnreachable"
 
       - alert: MufakatStalls
@@ -169,7 +169,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} stalls repeatedly"
           description: "It paused {{ $value | printf \"%.0f\" }} times for over 0.2 s in 15 minutes. Requests waited."
-          runbook: docs/monitoring.md#mufakatstalls
+          runbook: docs/operate/alerts.md#mufakatstalls
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatStalls"
 
       # A CPU limit causes many pauses that are too short for a stall.
@@ -181,7 +181,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} or its host is overloaded"
           description: "It is paused for {{ $value | humanizePercentage }} of the time. Requests are slow."
-          runbook: docs/monitoring.md#mufakatoverloaded
+          runbook: docs/operate/alerts.md#mufakatoverloaded
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatOverloaded"
 
   - name: mufakat-disks
@@ -192,7 +192,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is full
           description: The node refuses writes until space is freed.
-          runbook: docs/monitoring.md#mufakatdiskfull
+          runbook: docs/operate/alerts.md#mufakatdiskfull
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskFull"
 
       - alert: MufakatDiskShort
@@ -204,7 +204,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is nearly full
           description: New data is rejected, or will be soon. Consuming and deleting still work.
-          runbook: docs/monitoring.md#mufakatdiskshort
+          runbook: docs/operate/alerts.md#mufakatdiskshort
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskShort"
 
       # The prediction needs an hour of samples. A few seconds of writes, extended to a day, would fill any disk.
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} will be full within a day
           description: This is predicted from its free space in the last six hours.
-          runbook: docs/monitoring.md#mufakatdiskfilling
+          runbook: docs/operate/alerts.md#mufakatdiskfilling
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDiskFilling"
 
       # The threshold is half of the minimum election timeout.
@@ -229,7 +229,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is slow
           description: "1% of fsyncs take {{ $value | humanizeDuration }} or more. Writes wait for them."
-          runbook: docs/monitoring.md#mufakatfsyncslow
+          runbook: docs/operate/alerts.md#mufakatfsyncslow
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatFsyncSlow"
 
   - name: mufakat-clients
@@ -246,7 +246,7 @@ groups:
         annotations:
           summary: Requests of {{ $labels.operation }} fail
           description: "{{ $value | humanizePercentage }} of them fail because of the cluster, not the clients."
-          runbook: docs/monitoring.md#mufakatrequestsfail
+          runbook: docs/operate/alerts.md#mufakatrequestsfail
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatRequestsFail"
 
       - alert: MufakatConnectionsRefused
@@ -256,7 +256,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
           description: Its listener for {{ $labels.listener }} has reached the connection limit.
-          runbook: docs/monitoring.md#mufakatconnectionsrefused
+          runbook: docs/operate/alerts.md#mufakatconnectionsrefused
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatConnectionsRefused"
 
       - alert: MufakatCertificateEnds
@@ -266,7 +266,7 @@ groups:
         annotations:
           summary: The certificate of {{ $labels.instance }} for {{ $labels.listener }}, or its CA, expires soon
           description: "In {{ $value | humanizeDuration }}. After that, TLS verification of the node fails."
-          runbook: docs/monitoring.md#mufakatcertificateends
+          runbook: docs/operate/alerts.md#mufakatcertificateends
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatCertificateEnds"
 
       # Only nodes with MUFAKAT_BACKUP_AGE_HOURS_MAX have this metric. A node may have missed the last backup.
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} has no recent backup
           description: "A backup is overdue by {{ $value | humanizeDuration }}."
-          runbook: docs/monitoring.md#mufakatbackuptooold
+          runbook: docs/operate/alerts.md#mufakatbackuptooold
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatBackupTooOld"
 
       # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
@@ -296,7 +296,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} has used most of its limit {{ $labels.limit }}
           description: "{{ $value | humanizePercentage }} is used. At the limit, the group refuses new data."
-          runbook: docs/monitoring.md#mufakatlimitnear
+          runbook: docs/operate/alerts.md#mufakatlimitnear
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatLimitNear"
 
       # There is no `for`, because a backlog can fill the rest within minutes, and the largest queue can change.
@@ -306,7 +306,7 @@ groups:
         annotations:
           summary: The queue {{ $labels.queue }} is filling the limit {{ $labels.limit }}
           description: "{{ $value | humanizePercentage }} is used. At the limit, only nearly empty queues accept sends."
-          runbook: docs/monitoring.md#mufakatqueuefull
+          runbook: docs/operate/alerts.md#mufakatqueuefull
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueFull"
 
       - alert: MufakatKeysForgotten
@@ -315,7 +315,7 @@ groups:
         annotations:
           summary: The group {{ $labels.group }} forgets idempotency keys early
           description: A retry with a forgotten key is executed a second time.
-          runbook: docs/monitoring.md#mufakatkeysforgotten
+          runbook: docs/operate/alerts.md#mufakatkeysforgotten
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatKeysForgotten"
 
       - alert: MufakatPermanentKeysEvicted
@@ -324,7 +324,7 @@ groups:
         annotations:
           summary: The full cache evicts Redis strings that have no expiry
           description: An application may lose counters or other data that it expects to stay.
-          runbook: docs/monitoring.md#mufakatpermanentkeysevicted
+          runbook: docs/operate/alerts.md#mufakatpermanentkeysevicted
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatPermanentKeysEvicted"
 
   - name: mufakat-services
@@ -343,7 +343,7 @@ groups:
         annotations:
           summary: Messages of the queue {{ $labels.queue }} fail permanently
           description: Prometheus has found new dead letters in the last 15 minutes.
-          runbook: docs/monitoring.md#mufakatdeadletters
+          runbook: docs/operate/alerts.md#mufakatdeadletters
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadLetters"
 
       # A busy consumer waits for no message, but has one in flight. The counter of a queue appears with its first
@@ -362,7 +362,7 @@ groups:
         annotations:
           summary: No consumer reads the queue {{ $labels.queue }}
           description: The oldest message has waited {{ $value | humanizeDuration }}.
-          runbook: docs/monitoring.md#mufakatqueuewithoutconsumers
+          runbook: docs/operate/alerts.md#mufakatqueuewithoutconsumers
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatQueueWithoutConsumers"
 
       - alert: MufakatJobRunsLong
@@ -371,7 +371,7 @@ groups:
         annotations:
           summary: A job of the queue {{ $labels.queue }} may hang
           description: It has been running for {{ $value | humanizeDuration }}.
-          runbook: docs/monitoring.md#mufakatjobrunslong
+          runbook: docs/operate/alerts.md#mufakatjobrunslong
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatJobRunsLong"
 
       # A `dedup_id` exists to skip a run now and then. So the unfinished message must also be old.
@@ -384,7 +384,7 @@ groups:
         annotations:
           summary: A schedule of the queue {{ $labels.queue }} skips its runs
           description: "{{ $value }} runs were skipped in an hour, because an earlier run is unfinished."
-          runbook: docs/monitoring.md#mufakatscheduleblocked
+          runbook: docs/operate/alerts.md#mufakatscheduleblocked
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatScheduleBlocked"
 
       - alert: MufakatDeadlocks
@@ -393,5 +393,5 @@ groups:
         annotations:
           summary: Programs wait for each other's locks
           description: "{{ $value | printf \"%.0f\" }} lock requests were refused in 15 minutes."
-          runbook: docs/monitoring.md#mufakatdeadlocks
+          runbook: docs/operate/alerts.md#mufakatdeadlocks
           runbook_url: "{{ $externalURL }}/alerts?search=MufakatDeadlocks"

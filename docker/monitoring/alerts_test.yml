@@ -41,7 +41,7 @@ tests:
             exp_annotations:
               summary: "node1 is sick: slow network"
               description: It is clearly worse than its peers. `mufakat doctor` shows the measurements.
-              runbook: docs/monitoring.md#mufakatnodesick
+              runbook: docs/operate/alerts.md#mufakatnodesick
               runbook_url: /alerts?search=MufakatNodeSick
 
   - name: one disk has room for ten hours more, and another one swings

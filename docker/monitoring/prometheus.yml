@@ -1,6 +1,6 @@
 # Prometheus configuration for a cluster, used by the compose files and `make monitoring`. They put three files next
 # to it: the rules, `targets.yml` with the nodes, and `secret/token` with a token for the role `reader` (empty if the
-# nodes require no token). docs/monitoring.md explains what to copy into an existing Prometheus.
+# nodes require no token). docs/operate/monitoring.md explains what to copy into an existing Prometheus.
 
 global:
   scrape_interval: 15s

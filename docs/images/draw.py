@@ -1,4 +1,4 @@
-"""Draws the SVG diagrams of the docs: sequence diagrams, and the state diagram of a cache line.
+"""Draws the SVG diagrams of the docs: the groups, sequence diagrams, and the state diagram of a cache line.
 
     python -m docs.images.draw
 
@@ -179,9 +179,36 @@ def _towards(x1: float, y1: float, x2: float, y2: float) -> str:
     return f"{x1 + part * (x2 - x1):.0f} {y1 + part * (y2 - y1):.0f}"
 
 
+#: The title of each group, the prefix of its node ids, and the entries of its log.
+GROUPS = (
+    ("Locks", "node", ("acquire", "renew", "release")),
+    ("Queues", "queue", ("push", "deq", "ack")),
+    ("Cache (MESI)", "cache", ("put", "get", "delete")),
+)
+GROUP_WIDTH, ENTRY_WIDTH = 270, 56
+
+
+def groups() -> str:
+    """Returns the diagram of the three groups. Each node is a row with its copy of the log."""
+    width = GROUP_WIDTH * len(GROUPS)
+    parts = [box(width / 2, 16, width - 12, "your programs: HTTP, Python, Redis and SQS clients")]
+    for number, (title, prefix, entries) in enumerate(GROUPS):
+        left, middle = GROUP_WIDTH * number, GROUP_WIDTH * (number + 0.5)
+        parts.append(f'<path class="arrow" marker-end="url(#head)" d="M{middle:g} 29V54"/>')
+        parts.append(f'<rect class="box" x="{left + 6}" y="56" width="{GROUP_WIDTH - 12}" height="130" rx="8"/>')
+        parts.append(text(middle, 76, f"{title}: one Raft log", "strong"))
+        for row in range(3):
+            y, is_leader = 100 + 32 * row, row == number
+            parts.append(text(left + 46, y + 4, f"{prefix}{row + 1}{' ★' * is_leader}"))
+            parts += [box(left + 116 + ENTRY_WIDTH * at, y, ENTRY_WIDTH, each) for at, each in enumerate(entries)]
+    parts.append(text(width / 2, 206, "★ The leader copies each entry to the other two nodes.", "label"))
+    return svg("Three groups with their logs", width, 214, parts)
+
+
 def drawings() -> dict[str, str]:
     """Returns the SVG text of each diagram by file name."""
-    return {f"{name}.svg": sequence(told) for name, told in SEQUENCES.items()} | {"states.svg": states()}
+    sequences = {f"{name}.svg": sequence(told) for name, told in SEQUENCES.items()}
+    return sequences | {"states.svg": states(), "groups.svg": groups()}
 
 
 if __name__ == "__main__":

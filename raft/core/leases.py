@@ -3,7 +3,7 @@
 A *response* goes to a client. A *reply* is a follower's answer to AppendEntries. The response to a write is
 *withheld* until every node that caches the old value has applied the write or has an expired lease. Then the leader
 *releases* the response, and tells the followers in AppendEntries. Responses are released in log order.
-docs/coherence.md has the safety argument. Leases are enabled only if the setting `lease_ms` is > 0.
+docs/internals/coherence.md has the safety argument. Leases are enabled only if the setting `lease_ms` is > 0.
 
     L   the lease duration: the leader's choice (`lease_duration`), but at most `lease_ms` in the Raft configuration
     Q   the send time of the leader's latest round of AppendEntries that a quorum has acknowledged

@@ -10,8 +10,8 @@
 
 A directory without a log is treated as new, even if it has other files: it gets a new incarnation and has no group
 identity. The new incarnation differs from the one in the Raft configuration. This tells the group that the node has
-lost its votes and acknowledged entries (docs/membership.md). The group identity is in the log too, but a starting
-node does not know yet which entries are committed. With LIFE, the node knows the identity at once.
+lost its votes and acknowledged entries (docs/operate/membership.md). The group identity is in the log too, but a
+starting node does not know yet which entries are committed. With LIFE, the node knows the identity at once.
 """
 
 import re

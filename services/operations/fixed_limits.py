@@ -1,6 +1,6 @@
 """Lists the bounded tables of the services whose limits cannot be set.
 
-`/admin/limits`, the metrics, `mufakat doctor` and docs/limits.md all show this list. The services enforce the limits.
+`/admin/limits`, the metrics, `mufakat doctor` and the manual all show this list. The services enforce the limits.
 """
 
 from collections.abc import Callable

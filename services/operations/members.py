@@ -2,7 +2,7 @@
 
 Any node of a group accepts a change, not only the leader. Without `group`, the change is applied to each group of
 the receiving node in turn. Changes are idempotent, so a client can retry after a lost response. See
-docs/membership.md.
+docs/operate/membership.md.
 """
 
 from collections.abc import Callable

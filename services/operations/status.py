@@ -156,21 +156,21 @@ class Status(Answer, kw_only=True):
     or their CAs expire. `certificate_authorities` has the same for the CAs alone, if the node knows them.
     `peer_refusals` has the reason for each peer to which the cluster secret or TLS prevents a connection.
     `redis` is the `host:port` of the Redis listener, or null if it is disabled. `redis_problem` says why an
-    enabled listener is off, or is null. `token_file_problem` says why the [token file](security.md#the-token-file)
+    enabled listener is off, or is null. `token_file_problem` says why the token file
     is unusable, or is null. `refused` maps each group with damaged data to the problem. `too_new` maps
     each group with data from a newer release to the release to install. Each item of `groups` has these fields, among
-    others. `life` is the [group identity](membership.md), or null until there is one. `membership` is `voter`,
+    others. `life` is the group identity, or null until there is one. `membership` is `voter`,
     `learner` or `none`. `lag` counts the committed entries that this node has not applied. On the leader, `peer_lags`
     has the number of entries that each other member lacks. It is a lower bound for a member that has never answered
-    this leader. `disk_full` tells whether the disk is full. `known` is the highest [log version](design.md#versions)
+    this leader. `disk_full` tells whether the disk is full. `known` is the highest log version
     that this node supports. `version` is the one in use; all members support it. `election_timeout_ms` is the current
-    minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host).
+    minimum election timeout. The node's `pauses` and `overload` describe a busy host.
     `partition` is as in the response of `/admin/partition`, or null. `partitions_allowed` tells whether the node
-    accepts that request. A group's `damaged_payloads` counts the [payloads](storage.md#payload-files) that this node
+    accepts that request. A group's `damaged_payloads` counts the payloads that this node
     knows to be damaged or missing. `initial_members` and `added_nodes` have the nodes of `MUFAKAT_CLUSTER` and
     `MUFAKAT_ADDED_NODES`, and `site` has the known addresses of each group. `empty` lists the groups in which the
-    node has no data. `sick` has the [sick nodes](sick-nodes.md) that this node knows, which may include itself.
-    `memory` is null unless the node has a [memory limit](sizing.md#when-space-runs-out)."""
+    node has no data. `sick` has the sick nodes that this node knows, which may include itself.
+    `memory` is null unless the node has a memory limit."""
 
     id: str
     node: str

@@ -1,6 +1,6 @@
 """Offers the operations of the workload through each protocol. A client lacks the methods that its protocol lacks.
 
-The HTTP and SQS clients retry as docs/http-clients.md says. The Redis client does not, because Redis has no
+The HTTP and SQS clients retry as docs/clients/http-clients.md says. The Redis client does not, because Redis has no
 idempotency keys.
 """
 

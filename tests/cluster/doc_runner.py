@@ -29,7 +29,7 @@ VARIES = {
     "source", "token", "version",
 }  # fmt: skip
 
-#: Wraps curl to retry after a leader failure, with one idempotency key for all attempts (see docs/http-clients.md).
+#: Wraps curl to retry after a leader failure, with one idempotency key for all attempts, as the manual advises.
 CURL = """
 curl() {
     local told key=(-H "Idempotency-Key: $RANDOM-$RANDOM-$RANDOM")
@@ -97,13 +97,13 @@ class DocRunner:
         self._shell.kill()
         self._shell.communicate()
 
-    def read(self, page: str, begin: int = 0, end: int | None = None) -> None:
-        """Runs the blocks of a page, from index `begin` up to but excluding `end`.
+    def read(self, page: str, begin: int = 0) -> None:
+        """Runs the blocks of a page, from index `begin` on.
 
         Raises:
             AssertionError: a response differs from the page.
         """
-        for commands, shown in blocks_of(page)[begin:end]:
+        for commands, shown in blocks_of(page)[begin:]:
             told: list[Any] = []
             for command in commands:
                 text = self.type(self.filled(command))

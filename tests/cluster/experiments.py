@@ -1,4 +1,4 @@
-"""Runs docs/experiments.md in any shell and on any cluster of the separated topology, and checks the responses.
+"""Runs docs/start/experiments.md in any shell and on any cluster of the separated topology, and checks the responses.
 
 The page shows one shortened response for each `ask` line. Its terms and indexes stand for other numbers, which must
 be equal or ordered as on the page. Its `node2` as a leader stands for any node but node1, and likewise
@@ -24,7 +24,7 @@ DELAY_SECONDS = 0.15
 NO_MAJORITY = ("no_leader", "no_quorum")
 TEMPORARY_REASONS = (*NO_MAJORITY, "outcome_unknown", "transfer_failed")
 
-INTRODUCTION, *EXPERIMENTS = (ROOT / "docs" / "experiments.md").read_text("utf-8").split("\n## ")
+INTRODUCTION, *EXPERIMENTS = (ROOT / "docs/start/experiments.md").read_text("utf-8").split("\n## ")
 
 #: Runs one line or block of the page with the cluster's ports, and returns its output.
 Shell = Callable[[str], str]

@@ -1,4 +1,4 @@
-"""Tests that the JavaScript client in docs/http-clients.md applies each request once when a leader is killed."""
+"""Tests that the JavaScript client in docs/clients/http-clients.md applies each request once despite a kill."""
 
 import subprocess
 from shutil import which
@@ -10,7 +10,7 @@ from tests.helpers import code_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-PROGRAM, USE, _ = code_blocks("http-clients.md", "js")
+PROGRAM, USE, _ = code_blocks("clients/http-clients.md", "js")
 COUNTED = 1_000
 
 COUNT = """

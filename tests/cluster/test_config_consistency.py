@@ -95,9 +95,9 @@ def test_compose_file_lists_the_addresses_of_each_group(topology, text):
 
 
 def test_docs_list_exactly_the_existing_commands():
-    text = (ROOT / "docs" / "operations.md").read_text()
+    text = (ROOT / "docs/reference/commands.md").read_text()
 
-    table = text.partition("## Commands")[2].partition("\n## ")[0]
+    table = text.partition("## Server commands")[2].partition("\n## ")[0]
     told = set(re.findall(r"`([a-z-]+)`", " ".join(re.findall(r"^\|([^|]*)\|", table, flags=re.MULTILINE))))
 
     assert told == set(main.commands)

@@ -1,6 +1,6 @@
-"""Tests that nodes with the settings in docs/deployment.md form a cluster. Loopback addresses replace the hosts.
+"""Tests that the settings in docs/operate/deployment.md form a cluster. Loopback addresses replace the hosts.
 
-These nodes require access tokens, so the examples of docs/security.md also run against them.
+These nodes require access tokens, so the examples of docs/operate/security.md also run against them.
 """
 
 import contextlib
@@ -33,8 +33,8 @@ from tests.tiers import needs_loopback_range
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-SETTINGS, QUEUE_SETTINGS = code_blocks("deployment.md", "ini")
-PAGE = (ROOT / "docs" / "deployment.md").read_text("utf-8")
+SETTINGS, QUEUE_SETTINGS = code_blocks("operate/deployment.md", "ini")
+PAGE = (ROOT / "docs/operate/deployment.md").read_text("utf-8")
 SYSTEMD = ROOT / "docker" / "systemd"
 UNIT = (SYSTEMD / "mufakat.service").read_text("utf-8")
 #: Limit for the `systemd-analyze security` score (0 to 10). An unrestricted service scores 9.6.
@@ -188,8 +188,8 @@ def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
 
         environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": "and-this-as-well"}
         with DocRunner(environ, {"8000": str(port)}) as reader:
-            # Skip the first block, which starts another cluster with tokens. test_tls.py runs the last one.
-            reader.read("security.md", begin=1, end=2)
+            # Skip the first block, which starts another cluster with tokens.
+            reader.read("operate/security.md", begin=1)
 
 
 @pytest.mark.nightly

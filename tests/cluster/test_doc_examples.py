@@ -21,7 +21,7 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
 
 
 def test_limits_example_shows_and_changes_a_limit(reader):
-    (block,) = (each for each in code_blocks("http-api.md", "sh") if "/admin/limits" in each)
+    (block,) = (each for each in code_blocks("reference/http-api.md", "sh") if "/admin/limits" in each)
     show, change = map(reader.filled, block.split("\n", 1))
 
     reader.type(change)
@@ -29,8 +29,20 @@ def test_limits_example_shows_and_changes_a_limit(reader):
     assert next(answers_in(reader.type(show)))["groups"]["cache"]["lines_max"]["value"] == 2_000_000
 
 
+def test_backups_page_restores_the_earlier_state(tmp_path):
+    back_up, restore, _ = code_blocks("operate/backups.md", "sh")
+    with shell_for_make(tmp_path / "home", free_port_offset("combined")) as reader:
+        reader.type(f'make up && PATH="$PWD/.venv/bin:$PATH" && cd {tmp_path}')
+
+        script = f"mufakat cache put day yesterday\n{back_up}mufakat cache put day today\n{restore}"
+        for command in script.replace("separated", "combined").splitlines():
+            reader.type(command)
+
+        assert reader.type("mufakat cache get day") == "yesterday\n"
+
+
 # The last page stops the cluster.
-@pytest.mark.parametrize("page", ["locks.md", "queues.md", "cache.md", "quickstart.md"])
+@pytest.mark.parametrize("page", ["guides/locks.md", "guides/queues.md", "guides/cache.md", "start/quickstart.md"])
 def test_page_examples_produce_the_documented_output(page, reader):
     reader.read(page)
 

@@ -1,4 +1,4 @@
-"""Runs docs/experiments.md in sh, on processes. tests/powershell/ runs it in PowerShell."""
+"""Runs docs/start/experiments.md in sh, on processes. tests/powershell/ runs it in PowerShell."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Replaces the CA, the certificates, the cluster secret and the tokens under load, as docs/security.md describes."""
+"""Replaces the CA, the certificates, the cluster secret and the tokens under load, as the manual describes."""
 
 import asyncio
 import re
@@ -87,7 +87,7 @@ def run(cluster, *arguments):
 
 
 def replace_ca(cluster):
-    section = (ROOT / "docs/security.md").read_text().partition("### Replace the CA")[2].partition("\n#")[0]
+    section = (ROOT / "docs/operate/tls.md").read_text().partition("## Replace the CA")[2].partition("\n#")[0]
     create, *steps, keep_key = re.findall(r":\s+`([^`]+)`\.\n", section)
     run(cluster, *create.split()[1:])
     for step in steps:

@@ -1,4 +1,4 @@
-"""Tests docs/sick-nodes.md on real processes: a hung disk, a slow follower and a slow leader."""
+"""Tests docs/operate/sick-nodes.md on real processes: a hung disk, a slow follower and a slow leader."""
 
 import sys
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Tests the commands and claims about TLS in docs/security.md on real nodes, including certificate rotation."""
+"""Tests the commands and claims about TLS in docs/operate/tls.md on real nodes, including certificate rotation."""
 
 import os
 import ssl
@@ -29,10 +29,10 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Runs the page's commands for TLS. test_deployment_docs.py runs those for tokens."""
+    """Runs the page's commands."""
     home, offset = tmp_path_factory.mktemp("home"), free_port_offset("combined")
     with shell_for_make(home, offset) as reader:
-        reader.read("security.md", begin=2)
+        reader.read("operate/tls.md")
         yield Site(home, offset)
 
 

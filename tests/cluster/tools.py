@@ -262,7 +262,7 @@ def ask(
     timeout_seconds: float = 5.0,
     within_seconds: float = ASK_SECONDS_MAX,
 ) -> tuple[int, Any]:
-    """Works like `call`, but retries during a leader change as docs/http-api.md recommends.
+    """Works like `call`, but retries during a leader change as docs/reference/http-api.md recommends.
 
     Status 503 means "not done" and 504 means "outcome unknown". Both are retried with the same Idempotency-Key, so
     the request is applied at most once. Any other response is returned at once. Do not use this function to test

@@ -90,7 +90,7 @@ def test_secret_that_is_not_entirely_a_placeholder_is_accepted(secret):
 
 
 def test_token_lines_of_the_security_page_are_rejected_in_a_settings_file():
-    page = Path(__file__).parents[2] / "docs" / "security.md"
+    page = Path(__file__).parents[2] / "docs/operate/security.md"
     first, second = (line for line in page.read_text("utf-8").splitlines() if "MUFAKAT_AUTH_TOKENS=" in line)
 
     for line in (first, second):

@@ -26,9 +26,9 @@ KUBERNETES = ROOT / "docker" / "kubernetes"
 KUBECTL_MINOR_MIN = 22
 
 *_awake, _asleep, _watching = (
-    text.replace("mufakat/docker/kubernetes/", "") for text in code_blocks("kustomize.md", "yaml")
+    text.replace("mufakat/docker/kubernetes/", "") for text in code_blocks("operate/kustomize.md", "yaml")
 )
-#: The complete kustomization.yaml of a user who follows all of docs/kustomize.md.
+#: The complete kustomization.yaml of a user who follows all of docs/operate/kustomize.md.
 OWN = "".join(_awake)
 #: The same file while the pods sleep for a restore.
 OWN_ASLEEP = OWN + _asleep

@@ -131,7 +131,7 @@ def test_sentinels_know_the_first_three_pods_by_the_documented_names(overlay, na
 
     assert [settings_of(manifests, name, number).redis_site for number in (0, 4)] == [founders] * 2
     assert settings_of(manifests, name, 0, MUFAKAT_REDIS_SITE="a=b:1").redis_site == {"a": ("b", 1)}
-    assert "`{}:{}`".format(*founders[f"{name}-0"]) in (ROOT / "docs" / "kubernetes.md").read_text("utf-8")
+    assert "`{}:{}`".format(*founders[f"{name}-0"]) in (ROOT / "docs/operate/kubernetes.md").read_text("utf-8")
 
 
 def test_readiness_probe_outlasts_two_election_timeouts_and_finds_a_frozen_pod_in_four_seconds():

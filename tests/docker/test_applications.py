@@ -1,4 +1,4 @@
-"""Tests programs in other containers, on the host and on another network, as docs/containers.md describes them."""
+"""Tests programs in other containers, on the host and on another network (docs/clients/containers.md)."""
 
 import json
 import re
@@ -41,7 +41,7 @@ print(json.load(urllib.request.urlopen(request))["QueueUrl"], f"{{reply[3]}}:{{r
 @contextmanager
 def application(folder):
     """Runs the application of the manual, and yields a function that returns its output."""
-    (compose_file,), (program,) = (code_blocks("containers.md", each) for each in ("yaml", "python"))
+    (compose_file,), (program,) = (code_blocks("clients/containers.md", each) for each in ("yaml", "python"))
     (folder / "docker-compose.yml").write_text(compose_file.replace("mufakat_default", NETWORK))
     (folder / "app.py").write_text(program)
     (folder / "app.py").chmod(0o644)

@@ -1,4 +1,4 @@
-"""Runs docs/experiments.md in sh, on containers with the default settings."""
+"""Runs docs/start/experiments.md in sh, on containers with the default settings."""
 
 import pytest
 

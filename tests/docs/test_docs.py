@@ -20,14 +20,14 @@ from mufakat_server.services.protocols.http.stream import stream
 from mufakat_server.services.protocols.redis.client_state import tracking
 
 ROOT = Path(__file__).parents[2]
-REFERENCE = (ROOT / "docs" / "http-api.md").read_text()
+REFERENCE = (ROOT / "docs/reference/http-api.md").read_text()
 
 
 def test_generated_tables_are_up_to_date():
     """If this test fails, run `make docs`. It updates only the pages in `tables.PAGES`."""
-    marked = {path.name for path in (ROOT / "docs").glob("*.md") if "<!-- end -->" in path.read_text()}
+    marked = {path for path in (ROOT / "docs").rglob("*.md") if "<!-- end -->" in path.read_text()}
 
-    assert marked == set(tables.PAGES)
+    assert marked == {ROOT / "docs" / page for page in tables.PAGES}
     assert [page for page in tables.PAGES if tables.page(page) != (ROOT / "docs" / page).read_text()] == []
 
 
@@ -38,7 +38,7 @@ def test_every_family_of_operations_has_a_table():
 
 
 def test_the_metrics_page_names_every_metric_with_its_labels():
-    table = (ROOT / "docs" / "metrics.md").read_text()
+    table = (ROOT / "docs/reference/metrics.md").read_text()
     named = " ".join(re.findall(r"^\|([^|]*)\|", table, re.MULTILINE))
     documented = sorted(re.findall(r"`([^`]+)`", named))
 
@@ -61,12 +61,12 @@ def test_the_metrics_page_names_every_metric_with_its_labels():
 )
 def test_the_limits_page_matches_the_constants_in_the_code(sentence):
     """These numbers are not part of a generated table."""
-    assert sentence in " ".join((ROOT / "docs" / "limits.md").read_text().split())
+    assert sentence in " ".join((ROOT / "docs/reference/limits.md").read_text().split())
 
 
 @pytest.mark.parametrize("walk", ["## One write", "## One read"])
 def test_the_design_walkthroughs_name_existing_files(walk):
-    text = (ROOT / "docs" / "design.md").read_text().partition(f"{walk}\n")[2].partition("\n## ")[0]
+    text = (ROOT / "docs/internals/design.md").read_text().partition(f"{walk}\n")[2].partition("\n## ")[0]
     files = re.findall(r"`((?:common|raft|services)/[\w/]+\.py)`", text)
 
     assert files
@@ -74,7 +74,7 @@ def test_the_design_walkthroughs_name_existing_files(walk):
 
 
 def test_the_clients_page_says_how_to_handle_every_status():
-    page = (ROOT / "docs" / "http-clients.md").read_text()
+    page = (ROOT / "docs/clients/http-clients.md").read_text()
 
     listed = re.findall(r"\d+", " ".join(re.findall(r"^\| ([\d, ]+) \|", page, re.MULTILINE)))
 
@@ -82,7 +82,7 @@ def test_the_clients_page_says_how_to_handle_every_status():
 
 
 def test_the_settings_page_names_every_variable_that_a_user_sets():
-    page = (ROOT / "docs" / "settings.md").read_text()
+    page = (ROOT / "docs/reference/settings.md").read_text()
     # Commands set these variables for their child processes.
     passed_on = {"MUFAKAT_PROCESS_LOCK", "MUFAKAT_LOCK_TOKEN", "MUFAKAT_MESSAGE", "MUFAKAT_DELIVERY"}
     passed_on |= {"MUFAKAT_SCHEDULE", "MUFAKAT_DUE"}

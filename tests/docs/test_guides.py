@@ -20,12 +20,12 @@ ROOT = Path(__file__).parents[2]
 
 def test_the_indonesian_quickstart_has_the_same_examples():
     for language in ("sh", "json"):
-        assert code_blocks("quickstart.md", language) == code_blocks("quickstart-id.md", language)
+        assert code_blocks("start/quickstart.md", language) == code_blocks("start/quickstart-id.md", language)
 
 
 def test_the_installation_page_names_the_folder_and_the_extras_of_the_library():
     """tests/packaging/test_installed.py runs these kinds of installation."""
-    commands = "".join(code_blocks("installation.md", "sh"))
+    commands = "".join(code_blocks("start/installation.md", "sh"))
     (folder,) = {*re.findall(r"(?:subdirectory=|\./)([\w/]+)", commands)}
     project = tomllib.loads((ROOT / folder / "pyproject.toml").read_text("utf-8"))["project"]
 
@@ -36,7 +36,8 @@ def test_the_installation_page_names_the_folder_and_the_extras_of_the_library():
 def test_each_page_uses_its_own_queue_names():
     """Readers try several pages on the same cluster, and must not find messages from an earlier page."""
     used = []
-    for page in ("../README.md", "quickstart.md", "queues.md", "python-library.md", "recipes.md"):
+    guides = ("start/quickstart.md", "guides/queues.md", "clients/python-library.md", "guides/recipes.md")
+    for page in ("../README.md", *guides):
         programs = "".join(code_blocks(page, "sh") + code_blocks(page, "python"))
         names = {*re.findall(r"""(?:queue/push '{"queue": "|\.queue\("|queue send )(\w+)""", programs)}
         assert names, page
@@ -46,9 +47,9 @@ def test_each_page_uses_its_own_queue_names():
 
 
 def test_the_fencing_example_rejects_a_former_holder():
-    """Runs the SQL from docs/locks.md on SQLite, with the tokens from the table on that page."""
-    schema, update = code_blocks("locks.md", "sql")
-    page = (ROOT / "docs" / "locks.md").read_text("utf-8")
+    """Runs the SQL from docs/guides/locks.md on SQLite, with the tokens from the table on that page."""
+    schema, update = code_blocks("guides/locks.md", "sql")
+    page = (ROOT / "docs/guides/locks.md").read_text("utf-8")
     rows = re.findall(r"^\| \w+ \| `(\w+)` \| (\d+) \| (\d) \|", page, re.MULTILINE)
     database = sqlite3.connect(":memory:")
     database.executescript(schema)
@@ -60,15 +61,15 @@ def test_the_fencing_example_rejects_a_former_holder():
 
 def test_sql_examples_have_room_for_the_numbers_of_a_restored_cluster():
     """INTEGER has 32 bits in most databases, but not in SQLite, which runs the examples."""
-    files = (*(ROOT / "docs").glob("*.md"), *(ROOT / "clients" / "python" / "examples").rglob("*.py"))
+    files = (*(ROOT / "docs").rglob("*.md"), *(ROOT / "clients" / "python" / "examples").rglob("*.py"))
     tables = " ".join(table for file in files for table in re.findall(r"CREATE TABLE.*", file.read_text("utf-8")))
 
     assert {*re.findall(r"(?:token|version|msg_id|receipt) (\w+)", tables)} == {"BIGINT", "TEXT"}
 
 
 def test_the_deduplication_example_applies_a_message_once():
-    """Runs the SQL from docs/queues.md on SQLite."""
-    schema, transaction = code_blocks("queues.md", "sql")
+    """Runs the SQL from docs/guides/queues.md on SQLite."""
+    schema, transaction = code_blocks("guides/queues.md", "sql")
     database = sqlite3.connect(":memory:", isolation_level=None)
     database.executescript(schema)
 
@@ -115,7 +116,7 @@ def explained(page: str) -> Iterator[str]:
 @pytest.mark.long
 def test_every_message_in_the_troubleshooting_page_exists_in_the_code():
     """Users search the page for the exact message that they see."""
-    page = (ROOT / "docs" / "troubleshooting.md").read_text("utf-8")
+    page = (ROOT / "docs/operate/troubleshooting.md").read_text("utf-8")
     patterns = {message: ".*?".join(map(re.escape, message.strip(".").split("..."))) for message in explained(page)}
 
     assert len(patterns) > 20
@@ -124,7 +125,7 @@ def test_every_message_in_the_troubleshooting_page_exists_in_the_code():
 
 def test_powershell_examples_have_the_options_that_version_5_needs():
     """Without them, it sends Latin-1, and parses a response with Internet Explorer."""
-    pages = ["../README.md", *(path.name for path in ROOT.glob("docs/*.md"))]
+    pages = ["../README.md", *(str(path) for path in ROOT.glob("docs/**/*.md"))]
     script = "".join(block for page in pages for block in code_blocks(page, "powershell"))
     commands = script.replace("`\n", "").splitlines()
 

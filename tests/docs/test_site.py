@@ -34,7 +34,7 @@ def test_the_site_builds_without_warnings_and_its_index_leads_to_the_front_page(
 
 
 def test_the_python_reference_has_the_public_api_with_its_docstrings(site):
-    page = (site / "docs" / "python-api.html").read_text("utf-8")
+    page = (site / "docs/reference/python-api.html").read_text("utf-8")
     described = set(re.findall(r'<dt [^>]*id="mufakat\.([\w.]+)"', page))
     exported = {
         f"errors.{name}" if getattr(mufakat, name).__module__ == "mufakat.errors" else name

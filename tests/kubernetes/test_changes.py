@@ -91,7 +91,7 @@ def test_upgrade_of_the_image(loaded):
 
 
 def test_steps_of_the_manual_change_the_cluster_secret(loaded):
-    blocks = (ROOT / "docs" / "kubernetes.md").read_text().split("```")
+    blocks = (ROOT / "docs/operate/kubernetes.md").read_text().split("```")
     (steps,) = (each.removeprefix("text") for each in blocks if "use_secrets()" in each)
     steps = steps.replace("-n apps", f"--context {loaded.context} -n {loaded.name}")
     old = loaded.secret("mufakat-secrets", "MUFAKAT_CLUSTER_SECRET")

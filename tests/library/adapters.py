@@ -20,9 +20,9 @@ def addresses_of(running: Cluster) -> str:
     return ",".join(f"http://127.0.0.1:{port}" for port in running.ports())
 
 
-def program(number: int, nodes: str, **replaced: str) -> str:
-    """Returns an example program of docs/python-frameworks.md, changed to use these nodes."""
-    text = code_blocks("python-frameworks.md", "python")[number]
+def program(framework: str, nodes: str, **replaced: str) -> str:
+    """Returns the program for a framework in docs/clients/python-frameworks.md, changed to use these nodes."""
+    (text,) = (each for each in code_blocks("clients/python-frameworks.md", "python") if framework in each)
     addresses = ("http://localhost:8000,http://localhost:8001,http://localhost:8002", nodes)
     schemeless = tuple(each.replace("http://", "") for each in addresses)
     for old, new in (addresses, schemeless, *replaced.items()):

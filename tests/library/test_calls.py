@@ -25,7 +25,7 @@ from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.helpers import eventually, patch_dns
 from tests.library.scripted import NO_LEADER, ScriptedResponse, concurrently, scripted
 
-#: The exception for each error reason. All other reasons raise `Refused`; see docs/http-clients.md.
+#: The exception for each error reason. All other reasons raise `Refused`; see docs/clients/http-clients.md.
 ERRORS = {
     "deadlock": mufakat.Deadlock,
     "fenced": mufakat.Fenced,

@@ -7,7 +7,7 @@ import aiohttp
 from mufakat_cli.findings import OLDER_REJECTING_LIMITS, findings_of
 from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
 
-MANUAL = Path(__file__).parents[2] / "docs" / "limits.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/limits.md"
 
 
 async def test_every_limit_is_reported_everywhere(other, node):

@@ -17,8 +17,8 @@ from tests.helpers import WITHIN_SECONDS, code_blocks, eventually
 
 pytestmark = pytest.mark.long
 
-FIRST, *EXAMPLES = code_blocks("python-library.md", "python")
-RECIPES = code_blocks("recipes.md", "python")
+FIRST, *EXAMPLES = code_blocks("clients/python-library.md", "python")
+RECIPES = code_blocks("guides/recipes.md", "python")
 READMES = [
     program
     for page in ("../README.md", "../clients/python/README.md")
@@ -100,7 +100,7 @@ async def test_shop_example_exits_silently_on_ctrl_c(node, other, tmp_path, monk
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="this console takes no blocks from a pipe")
-@pytest.mark.parametrize("examples", [EXAMPLES, RECIPES], ids=["python-library.md", "recipes.md"])
+@pytest.mark.parametrize("examples", [EXAMPLES, RECIPES], ids=["clients/python-library.md", "guides/recipes.md"])
 async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
     async with python(node, "-m", "asyncio") as process:
         process.stdin.write(QUIET.encode())
@@ -113,7 +113,7 @@ async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
 
 
 def test_docs_explain_how_to_handle_each_error():
-    page = (Path(__file__).parents[2] / "docs" / "python-library.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs/clients/python-library.md").read_text("utf-8")
 
     told = re.findall(r"^\| `(\w+)` \|.*\|.*\|.+\|$", page, re.MULTILINE)
 

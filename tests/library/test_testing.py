@@ -161,7 +161,7 @@ def test_missing_server_package_error_shows_the_install_command(monkeypatch):
 
 @pytest.mark.nightly
 def test_testing_examples_in_the_docs_pass(tmp_path):
-    for example in code_blocks("python-testing.md", "python"):
+    for example in code_blocks("guides/python-testing.md", "python"):
         name = example.partition("\n")[0].removeprefix("# ") if example.startswith("# ") else "test_cluster.py"
         (tmp_path / name).write_text(example)
 

@@ -27,6 +27,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from docker.monitoring.server import FOLDER, USUAL_INTERVAL
 from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.helpers import code_blocks
 
 RULES = FOLDER / "alerts.yml"
 #: Other metrics are not recorded, because they would only slow down `promtool`.
@@ -38,6 +39,11 @@ FIRING = 'ALERTS{alertstate="firing"}'
 needs_prometheus = pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed")
 #: An idle host needs only a few seconds.
 PATIENCE_SECONDS = 60.0
+
+
+def documented_queries() -> list[str]:
+    (block,) = code_blocks("operate/monitoring.md", "promql")
+    return [line for line in block.splitlines() if line and not line.startswith("#")]
 
 
 def promtool(*arguments: str | Path) -> None:

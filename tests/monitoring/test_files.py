@@ -12,7 +12,7 @@ from docker.monitoring.server import FOLDER, USUAL_INTERVAL, write_settings
 from mufakat_server.common.telemetry.metrics import Metrics
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 from tests.helpers import code_blocks
-from tests.monitoring.recording import promtool
+from tests.monitoring.recording import documented_queries, promtool
 
 ROOT = FOLDER.parents[1]
 ALERTS = (FOLDER / "alerts.yml").read_text("utf-8")
@@ -47,7 +47,7 @@ def test_prometheus_can_read_its_settings(topology, tmp_path):
 def test_prometheus_can_read_the_examples_in_the_docs(place, tmp_path):
     """Only the syntax is checked, because the examples refer to the user's own files. Debian's Prometheus has no
     Kubernetes discovery, so the test replaces that section."""
-    shown = code_blocks("monitoring.md", "yaml")[place]
+    shown = code_blocks("operate/monitoring.md", "yaml")[place]
     readable = shown.replace("kubernetes_sd_configs:\n      - role: pod", "static_configs: []")
     (tmp_path / "shown.yml").write_text(readable)
 
@@ -56,7 +56,7 @@ def test_prometheus_can_read_the_examples_in_the_docs(place, tmp_path):
 
 def test_the_jobs_in_the_docs_scrape_as_often_as_grafana_assumes():
     """Grafana's shortest rate covers one minute, in which the default of Prometheus gives only one sample."""
-    jobs = code_blocks("monitoring.md", "yaml")
+    jobs = code_blocks("operate/monitoring.md", "yaml")
 
     assert [[USUAL_INTERVAL]] * 2 == [re.findall(r"^    scrape_interval: (\w+)$", job, re.MULTILINE) for job in jobs]
 
@@ -98,12 +98,12 @@ def test_each_alert_has_a_scenario_in_which_real_metrics_fire_it():
 
 
 def test_each_alert_has_a_description_and_a_runbook_section():
-    """docs/monitoring.md has one section for each alert, in the order of the rules."""
-    page = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
-    headings = re.findall(r"^### (\w+)\n\n[^*#]+\n\n\*\*Do:\*\* ", page, re.MULTILINE)
+    """docs/operate/alerts.md has one section for each alert, in the order of the rules."""
+    page = (ROOT / "docs/operate/alerts.md").read_text("utf-8")
+    headings = re.findall(r"^## (\w+)\n\n[^*#]+\n\n\*\*Do:\*\* ", page, re.MULTILINE)
 
     assert NAMES == headings
-    assert re.findall(r"runbook: (\S+)", ALERTS) == [f"docs/monitoring.md#{name.lower()}" for name in NAMES]
+    assert re.findall(r"runbook: (\S+)", ALERTS) == [f"docs/operate/alerts.md#{name.lower()}" for name in NAMES]
     assert re.findall(r'runbook_url: "{{ \$externalURL }}/alerts\?search=(\w+)"', ALERTS) == NAMES
     for said in ("severity: (critical|warning)", "summary: .", "description: ."):
         assert len(re.findall(said, ALERTS)) == len(NAMES), said
@@ -114,7 +114,7 @@ def test_queries_use_only_metrics_that_exist():
     there = {family.name for family in Metrics()._families} | NOT_OURS
     rules = ["".join(each) for each in re.findall(r"expr: (?:\|\n((?: {10}.*\n)+)|(.*))", ALERTS)]
     panels = [panel for board in BOARDS.values() for line in board.lines for panel in line]
-    queries = [*rules, *(query for panel in panels for query in panel.queries.values())]
+    queries = [*rules, *documented_queries(), *(query for panel in panels for query in panel.queries.values())]
 
     # Skip quoted strings, label lists and function names.
     texts = [re.sub(r'"[^"]*"|\b(by|on) \([^)]*\)', "", query) for query in queries]

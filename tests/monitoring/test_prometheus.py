@@ -15,7 +15,7 @@ from docker.monitoring.boards import BOARDS
 from docker.monitoring.grafana import FOLDER as DASHBOARDS
 from docker.monitoring.server import FOLDER, Prometheus, prometheus, write_settings, write_targets
 from tests.cluster.tools import free_port, wait_until
-from tests.monitoring.recording import PATIENCE_SECONDS, needs_prometheus
+from tests.monitoring.recording import PATIENCE_SECONDS, documented_queries, needs_prometheus
 from tests.monitoring.traffic import background_traffic
 
 pytestmark = [pytest.mark.nightly, pytest.mark.cluster, needs_prometheus]
@@ -43,11 +43,12 @@ def watching(cluster: mufakat.testing.Cluster, tmp_path_factory: pytest.TempPath
         yield server
 
 
-def test_every_query_of_every_dashboard_returns_data(cluster, watching):
+def test_every_query_of_the_dashboards_and_the_manual_returns_data(cluster, watching):
     """A mistyped or removed metric gives an empty panel and no error."""
     wait_until(lambda: watching.query("up"), timeout_seconds=PATIENCE_SECONDS, what="nodes are watched")
     panels = [panel for path in DASHBOARDS.glob("*.json") for panel in json.loads(path.read_text())["panels"]]
     empty = {Template(target["expr"]).substitute(VARIABLES) for panel in panels for target in panel["targets"]}
+    empty.update(documented_queries())
 
     def is_all_found() -> bool:
         empty.difference_update([query for query in empty if watching.query(query)])

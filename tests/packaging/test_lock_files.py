@@ -76,7 +76,7 @@ def test_the_main_tests_install_no_browser_site_builder_or_type_checker():
 
 
 def test_the_dependencies_page_lists_exactly_the_declared_dependencies():
-    tables = (ROOT / "docs" / "dependencies.md").read_text("utf-8").partition("## What is locked")[0]
+    tables = (ROOT / "docs/internals/dependencies.md").read_text("utf-8").partition("## What is locked")[0]
 
     documented = re.findall(r"^\| \[([\w-]+)\]", tables, re.MULTILINE)
 

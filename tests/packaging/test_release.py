@@ -47,7 +47,7 @@ def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("MAMBA", "true")
     monkeypatch.setattr(repository, "TOOLS", ("git",))
     (tmp_path / "CHANGELOG.md").write_text(f"# Changelog\n\n## Unreleased\n{ENTRIES}")
-    (tmp_path / "docs").mkdir()
+    (tmp_path / UPGRADING).parent.mkdir(parents=True)
     (tmp_path / UPGRADING).write_text("| unreleased | 3 | 14 |\n")
     run("git", "tag", "v90.9.0", cwd=make_clone(tmp_path, ".gitignore", VERSION_FILE, CHART, *PAGES))
     return tmp_path

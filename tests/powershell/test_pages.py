@@ -23,11 +23,11 @@ pytestmark = [
 ]
 
 PAGES = {
-    path.name: text
+    path.relative_to(ROOT).as_posix().removeprefix("docs/"): text
     for path in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"))
     if "```powershell" in (text := path.read_text("utf-8"))
 }
-(ASK,) = (each for each in code_blocks("quickstart-windows.md", "powershell") if "function Ask" in each)
+(ASK,) = (each for each in code_blocks("start/quickstart-windows.md", "powershell") if "function Ask" in each)
 
 
 @pytest.fixture
@@ -42,11 +42,14 @@ combined = pytest.mark.parametrize("cluster", ["combined"], indirect=True)
 
 
 def test_every_page_with_powershell_has_a_test_here():
-    assert {"README.md", "quickstart-windows.md", "http-clients.md", "cli.md", "experiments.md"} == {*PAGES}
+    assert {*PAGES} == {
+        "README.md", "start/quickstart-windows.md", "start/experiments.md", "clients/http-clients.md",
+        "clients/cli.md",
+    }  # fmt: skip
 
 
 def test_quickstart_prints_what_it_shows(cluster, tmp_path):
-    script, shown = blocks_in(PAGES["quickstart-windows.md"])
+    script, shown = blocks_in(PAGES["start/quickstart-windows.md"])
 
     printed, leader = paste(f"{script}$leader", tmp_path, cluster).rstrip().rsplit("\n", 1)
 
@@ -66,7 +69,7 @@ def test_readme_example_takes_a_lock(cluster, tmp_path):
 
 
 def test_stream_example_prints_the_greeting_and_the_response(cluster, tmp_path):
-    greeting, response = paste(blocks_in(PAGES["http-clients.md"])[0], tmp_path, cluster).splitlines()
+    greeting, response = paste(blocks_in(PAGES["clients/http-clients.md"])[0], tmp_path, cluster).splitlines()
 
     assert '"node":"node1"' in greeting
     assert response.startswith('[[1,200,{"ok":true,"token":')
@@ -75,7 +78,7 @@ def test_stream_example_prints_the_greeting_and_the_response(cluster, tmp_path):
 @combined
 def test_data_commands_print_what_the_page_shows(cluster, tmp_path):
     """The second run passes text to programs as PowerShell 5.1 does."""
-    script, _ = blocks_in(PAGES["cli.md"])
+    script, _ = blocks_in(PAGES["clients/cli.md"])
 
     for defaults in ("", "$PSNativeCommandArgumentPassing = 'Legacy'; $OutputEncoding = [Text.Encoding]::ASCII"):
         printed = paste(f"{defaults}\n{script}", tmp_path, cluster)

@@ -24,16 +24,17 @@ pytestmark = pytest.mark.long
 PROGRAMS = Path(redis_clients.__file__).with_name("redis")
 #: For each page: the folder of its source files, and the command that starts its first program.
 PAGES = {
-    "go.md": (".", "go run ."),
-    "nodejs.md": (".", "node main.js"),
-    "java.md": ("src/main/java", "java -cp 'target/classes:target/dependency/*' Main"),
-    "redis-py-and-boto3.md": (".", f"{sys.executable} main.py"),
+    "clients/go.md": (".", "go run ."),
+    "clients/nodejs.md": (".", "node main.js"),
+    "clients/java.md": ("src/main/java", "java -cp 'target/classes:target/dependency/*' Main"),
+    "clients/redis-py-and-boto3.md": (".", f"{sys.executable} main.py"),
 }
 *OTHERS, PYTHON = PAGES
 
 
 @pytest.mark.parametrize(
-    ("page", "manifest"), [("go.md", "go/go.mod"), ("nodejs.md", "node/package.json"), ("java.md", "java/pom.xml")]
+    ("page", "manifest"),
+    [("clients/go.md", "go/go.mod"), ("clients/nodejs.md", "node/package.json"), ("clients/java.md", "java/pom.xml")],
 )
 def test_a_page_installs_the_versions_that_are_tested(page, manifest):
     tested = re.findall(r"\d+\.\d+\.\d+(?!</modelVersion>)", (PROGRAMS / manifest).read_text())

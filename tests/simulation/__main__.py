@@ -1,4 +1,4 @@
-"""Command line of the simulations. See docs/testing.md."""
+"""Command line of the simulations. See docs/internals/testing.md."""
 
 import argparse
 import os

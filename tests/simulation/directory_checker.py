@@ -1,6 +1,6 @@
 """Compares the MESI states of all replicas with a model, and checks that no sharer lacks a released change.
 
-The product adds a new sharer to its lines lazily. The model changes all lines at once, as in docs/coherence.md.
+The product adds a new sharer to its lines lazily. The model changes all lines at once (docs/internals/coherence.md).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A simulated operator that changes the membership of all groups, one change at a time, and retries until it
 succeeds.
 
-At most one server at a time has lost its disk or is out of a group. docs/membership.md guarantees nothing beyond
-that.
+At most one server at a time has lost its disk or is out of a group. docs/operate/membership.md guarantees nothing
+beyond that.
 """
 
 from __future__ import annotations

@@ -157,7 +157,7 @@ PAYLOAD_LIMITS: dict[str, tuple[float, ...]] = {
 }
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)
 #: Faults that are disabled in runs with the cache. Read leases assume a bounded difference between clock rates at
-#: all times (docs/coherence.md). If the holder's clock stops, the holder keeps serving after the leader considers
+#: all times (docs/internals/coherence.md). If the holder's clock stops, it keeps serving after the leader considers
 #: the lease expired. Freezing or suspending a node is safe: the node serves nothing in that time, and CLOCK_BOOTTIME
 #: keeps running.
 OUTSIDE_OF_LEASES = ("clock_stops",)

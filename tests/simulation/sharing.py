@@ -1,4 +1,4 @@
-"""Makes nodes become sharers and leave again (docs/coherence.md), and counts what they do as sharers."""
+"""Makes nodes become sharers and leave again (docs/internals/coherence.md), and counts what they do as sharers."""
 
 from __future__ import annotations
 

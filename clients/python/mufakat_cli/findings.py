@@ -371,7 +371,7 @@ def _memory_limits(responses: Reports) -> Iterator[Finding]:
             yield Finding(
                 f"{node} has a memory limit of {in_bytes(memory.limit_bytes)}, but its data limits need "
                 f"{in_bytes(memory.needed_bytes)}.",
-                "Data is rejected or evicted earlier. Add memory, or lower the data limits (docs/sizing.md).",
+                "Data is rejected or evicted earlier. Add memory, or lower the data limits (docs/operate/sizing.md).",
             )
 
 
@@ -388,7 +388,7 @@ def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> It
         when_full = limit.get("when_full", "rejects" if name in OLDER_REJECTING_LIMITS.get(group, ()) else None)
         if when_full in WHEN_FULL:
             what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
-            other = "raise the limit on the web page" if "default" in limit else "see docs/limits.md"
+            other = "raise the limit on the web page" if "default" in limit else "see docs/reference/limits.md"
             names = _largest(queues, name) if group == "queue" and name in TOTAL_QUEUE_LIMITS else ()
             what += "".join(f" The largest queue is `{each}`." for each in names)
             yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.", names)
@@ -434,7 +434,7 @@ def _authorities(responses: Reports) -> Iterator[Finding]:
         nodes, listeners, when = _summarize_expiry(ending)
         yield Finding(
             f"The CA that signed the certificates of {', '.join(nodes)} for {listeners} {when}.",
-            'New certificates from this CA do not help. Follow "Replace the CA" in docs/security.md.',
+            'New certificates from this CA do not help. Follow "Replace the CA" in docs/operate/tls.md.',
         )
 
 

@@ -1,5 +1,5 @@
 # Runs the pods with their volumes and settings, but does not start the nodes. Use it to recover or inspect the stored
-# data (docs/kustomize.md).
+# data (docs/operate/kustomize.md).
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

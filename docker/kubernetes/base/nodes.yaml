@@ -170,8 +170,8 @@ spec:
             timeoutSeconds: 1
             failureThreshold: 3
           # There is no CPU limit, because a throttled node delays the requests of its clients. The memory covers
-          # the limits of all three groups (docs/limits.md), plus space for a snapshot. A higher request could keep
-          # the pods of an existing cluster from being scheduled, so docs/kustomize.md sets it for new ones.
+          # the limits of all three groups (docs/reference/limits.md), plus a snapshot. A higher request could keep
+          # the pods of an existing cluster from being scheduled, so docs/operate/kustomize.md sets it for new ones.
           resources:
             requests:
               cpu: 500m
@@ -193,7 +193,7 @@ spec:
             - name: tokens
               mountPath: /tokens
               readOnly: true
-      # Optional certificates and an optional token file (docs/security.md).
+      # Optional certificates and an optional token file (docs/operate/security.md).
       volumes:
         - name: certs
           secret:

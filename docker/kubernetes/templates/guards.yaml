@@ -22,7 +22,7 @@ skip them. They need `lookup`, which finds nothing under `helm template`.
 {{- $class := $claim.storageClassName | default "" }}
 {{- $isResized := ne (include "mufakat.bytes" $claim.resources.requests.storage) (include "mufakat.bytes" $set.storage.size) }}
 {{- if or $isResized (ne $class $set.storage.className) }}
-{{- fail (printf "%s has storage.size=%s and storage.className=%q, and Kubernetes cannot change them. Use these values, or first delete the StatefulSet with --cascade=orphan (docs/kubernetes.md)." $set.name $claim.resources.requests.storage $class) }}
+{{- fail (printf "%s has storage.size=%s and storage.className=%q, and Kubernetes cannot change them. Use these values, or first delete the StatefulSet with --cascade=orphan (docs/operate/kubernetes.md)." $set.name $claim.resources.requests.storage $class) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -90,7 +90,7 @@ HASHED_IDS_SINCE = 9
 SCOPE_SINCE = 9
 #: Queue: a redrive respects the limits of the queue, and requeues each dead letter at most once.
 LIMITED_REDRIVE_SINCE = 9
-#: Cache: every possible leader releases responses in log order (docs/coherence.md).
+#: Cache: every possible leader releases responses in log order (docs/internals/coherence.md).
 ORDERED_SINCE = 9
 #: Cache: key tags are invalidated. Before, they are ordinary tags.
 KEY_TAGS_SINCE = 9

@@ -1,4 +1,4 @@
-"""Decides whether a node may serve a read from its own memory (a local hit). See docs/coherence.md.
+"""Decides whether a node may serve a read from its own memory (a local hit). See docs/internals/coherence.md.
 
 A *line* is a key with its value. A *holder* is a node that may cache the line. A *fill* is a read that goes through
 the Raft log. A local hit is linearizable, although it contacts no other node. It has three conditions:

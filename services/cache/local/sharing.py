@@ -1,4 +1,4 @@
-"""Decides when this node shares every line (docs/coherence.md). Only speed depends on these decisions.
+"""Decides when this node shares every line (docs/internals/coherence.md). Only speed depends on these decisions.
 
 A sharer reads without asking the leader, but every write waits for it. So a node shares only while it has many reads.
 """

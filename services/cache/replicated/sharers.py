@@ -1,4 +1,4 @@
-"""Records the *sharers*: the nodes that hold every line without a fill of their own (docs/coherence.md).
+"""Records the *sharers*: the nodes that hold every line without a fill of their own (docs/internals/coherence.md).
 
 A node that enters counts as having read each line. Rewriting all lines would take too long for one entry. So a line
 keeps its stored directory until it is used again, and `Sharers.directory_of` adds the nodes that entered since.

@@ -1,4 +1,4 @@
-"""Tells clients that this node is sick, so that they can move to another node. See docs/http-clients.md."""
+"""Tells clients that this node is sick, so that they can move to another node. See docs/clients/http-clients.md."""
 
 from mufakat_server.services.base.node.context import NodeContext
 

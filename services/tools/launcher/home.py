@@ -311,7 +311,7 @@ class Home:
         if kept:
             raise Conflict(
                 "MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret that this cluster uses (in "
-                f"{self._secret_path}). Unset it, or change the cluster's secret (docs/security.md)."
+                f"{self._secret_path}). Unset it, or change the cluster's secret (docs/operate/security.md)."
             )
         return self.save_secret(given)
 

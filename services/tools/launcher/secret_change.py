@@ -29,7 +29,7 @@ def save_step(home: Home, backend: Backend, after: Cluster, secret: str | None) 
         if secret != accepted:
             raise Conflict(
                 f"The running nodes do not accept this secret. First set it as {ACCEPTED_VARIABLE} and run "
-                "`mufakat restart` (docs/security.md), or run `mufakat down`."
+                "`mufakat restart` (docs/operate/security.md), or run `mufakat down`."
             )
         after = changed(after, {ACCEPTED_VARIABLE: current})
     if accepted and (behind := " ".join(_running_longer(backend, home.secret_age_seconds()))):

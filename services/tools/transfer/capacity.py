@@ -10,7 +10,7 @@ from mufakat_server.services.cache.replicated.eviction_policies import CATEGORIE
 GROWTH_FACTOR = 1.25
 LINES_STEP, BYTES_STEP = 100_000, 64 << 20
 #: A node needs this multiple of `bytes_max`, plus the base. Its data takes up to 1.5 times the counted size, and it
-#: also keeps a part of its log in memory (docs/sizing.md).
+#: also keeps a part of its log in memory (docs/operate/sizing.md).
 NODE_FACTOR, NODE_BASE_BYTES = 3, 300 << 20
 
 _ALL = (True,) * len(CATEGORIES)

@@ -29,7 +29,7 @@ WORKERS = 3
 def documented_file(name: str) -> str:
     """Returns the only code block of the docs that begins with the comment `name`."""
     block = re.compile(rf"^```\w+\n((?://|#|<!--) {re.escape(name)}(?: -->)?\n.*?)^```", re.MULTILINE | re.DOTALL)
-    (found,) = (text for page in (ROOT / "docs").glob("*.md") for text in block.findall(page.read_text("utf-8")))
+    (found,) = (text for page in (ROOT / "docs").rglob("*.md") for text in block.findall(page.read_text("utf-8")))
     return found
 
 

@@ -1,4 +1,4 @@
-"""Runs nginx or HAProxy on loopback, with the configurations of docs/deployment.md.
+"""Runs nginx or HAProxy on loopback, with the configurations of docs/operate/proxies.md.
 
 Only addresses, ports and the paths of certificates are replaced.
 """

@@ -1,6 +1,6 @@
 """Heals a cluster from any state by following the docs, then checks that no data is lost.
 
-Each iteration reads the status and takes the next step that docs/troubleshooting.md recommends.
+Each iteration reads the status and takes the next step that docs/operate/troubleshooting.md recommends.
 """
 
 import re

@@ -32,7 +32,7 @@ from tests.helpers import code_blocks
 from tests.library.adapters import BIN, MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
 
-PAGE = (Path(__file__).parents[3] / "docs" / "cli.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/reference/commands.md").read_text("utf-8")
 
 
 def printed(result: Result) -> str:
@@ -672,7 +672,7 @@ def test_completion_includes_client_and_server_commands(shell):
 
 
 def test_docs_list_every_command_and_exit_code():
-    table = PAGE.partition("## All commands")[2]
+    table = PAGE.partition("## Client commands")[2].partition("\n## ")[0]
     named = set()
     for row in re.findall(r"^\| `mufakat (.+?) \|", table, re.MULTILINE):
         group, _, rest = row.partition(" ")
@@ -682,7 +682,7 @@ def test_docs_list_every_command_and_exit_code():
         command = DATA.get_command(click.Context(DATA), name)
         commands |= {f"{name} {verb}" for verb in command.commands} if isinstance(command, click.Group) else {name}
 
-    told = re.findall(r"^\| (\d+) \|", PAGE.partition("## Exit codes")[2], re.MULTILINE)
+    told = re.findall(r"^\| (\d+) \|", PAGE.partition("## Exit codes")[2].partition("\n## ")[0], re.MULTILINE)
 
     assert commands == named
     assert ["0", "1", "2", "3", "4", "5", "6", "130"] == told
@@ -691,8 +691,8 @@ def test_docs_list_every_command_and_exit_code():
 @pytest.mark.parametrize(
     "page",
     [
-        pytest.param("cli.md", marks=pytest.mark.long),
-        pytest.param("recipes.md", marks=pytest.mark.nightly),
+        pytest.param("clients/cli.md", marks=pytest.mark.long),
+        pytest.param("guides/recipes.md", marks=pytest.mark.nightly),
     ],
 )
 def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
@@ -707,8 +707,8 @@ def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
 
 @pytest.mark.long
 def test_cron_job_on_several_hosts_runs_once(node):
-    """Uses the crontab line of docs/locks.md. Each host finishes before the next host starts."""
-    (line,) = code_blocks("locks.md", "text")
+    """Uses the crontab line of docs/guides/locks.md. Each host finishes before the next host starts."""
+    (line,) = code_blocks("guides/locks.md", "text")
     command = line.removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
 
     runs = [shell(node, command) for _ in range(2)]

@@ -137,7 +137,7 @@ def test_waiter_runs_the_job_only_if_the_first_attempt_fails(key, ends, printed)
 
 
 def test_help_lists_every_exit_code(cli):
-    """docs/cli.md refers readers to this help text."""
+    """docs/reference/commands.md refers readers to this help text."""
     shown = cli("lock", "run", "--help").stdout
     codes = {commands.LOST, commands.NOT_FREE, commands.NOT_ASKED, guard.NOT_EXECUTABLE, guard.NOT_FOUND, 2}
 

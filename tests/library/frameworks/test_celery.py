@@ -69,7 +69,7 @@ def write_tasks(folder: Path, nodes: str, visibility: float) -> None:
         "app.conf.worker_lost_wait = 0.1\n"
         f"app.conf.broker_transport_options = {{'visibility_timeout': {visibility}}}\n"
     )
-    text = program(2, nodes, **{"app.conf.task_acks_late": settings + "app.conf.task_acks_late"})
+    text = program("celery", nodes, **{"app.conf.task_acks_late": settings + "app.conf.task_acks_late"})
     (folder / "tasks.py").write_text(text.replace("\n\nif __name__", HOLD + "\n\nif __name__"))
 
 

@@ -67,7 +67,7 @@ def _closes_regions() -> Iterator[None]:
 @pytest.mark.cluster
 @pytest.mark.nightly
 def test_dogpile_example_in_the_docs_loads_once(node, tmp_path):
-    (tmp_path / "users.py").write_text(program(1, node))
+    (tmp_path / "users.py").write_text(program("dogpile", node))
 
     told = run(tmp_path, "users.py")
 
@@ -81,7 +81,7 @@ def test_another_process_computes_the_value_if_the_first_is_killed(node, tmp_pat
     def said(what: str) -> set[str]:
         return {file.stem for file in tmp_path.glob(f"*.{what}")}
 
-    text = program(1, node, **{'"ttl": 3600': '"lock_ttl": 2'}).partition("if __name__")[0]
+    text = program("dogpile", node, **{'"ttl": 3600': '"lock_ttl": 2'}).partition("if __name__")[0]
     (tmp_path / "work.py").write_text(text + COMPUTE)
     with Process(tmp_path, "python", "work.py") as first:
         (killed,) = wait_until(lambda: said("began"))

@@ -1,6 +1,6 @@
 """Runs the same kombu steps on Mufakat and on Redis.
 
-`either(mufakat=..., redis=...)` marks a difference. docs/python-frameworks.md lists these differences.
+`either(mufakat=..., redis=...)` marks a difference. docs/reference/python-rules.md lists these differences.
 """
 
 from collections.abc import Callable, Iterator

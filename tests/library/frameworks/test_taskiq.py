@@ -48,7 +48,7 @@ def worker(folder: Path, *options: str) -> Process:
 
 def write_tasks(folder: Path, node: str, visibility: float) -> None:
     made = f"MufakatBroker(NODES, queue_name={folder.name!r}, visibility={visibility})"
-    (folder / "tasks.py").write_text(program(0, node, **{"MufakatBroker(NODES)": made}) + HOLD)
+    (folder / "tasks.py").write_text(program("taskiq", node, **{"MufakatBroker(NODES)": made}) + HOLD)
 
 
 def began(folder: Path) -> set[int]:

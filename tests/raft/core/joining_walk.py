@@ -1,4 +1,4 @@
-"""A randomized test of a Raft group whose disks are wiped. It checks the claims of docs/membership.md.
+"""A randomized test of a Raft group whose disks are wiped. It checks the claims of docs/operate/membership.md.
 
 One seed controls all replicas, and their clocks run at any rate. Messages are lost, duplicated and delayed. Nodes
 crash and restart. A wiped node rejoins as in `raft.admission`: a leader binds its id to the new data directory, or

@@ -1,4 +1,4 @@
-"""Tests how the core binds node ids to data directories and admits empty nodes (docs/membership.md)."""
+"""Tests how the core binds node ids to data directories and admits empty nodes (docs/operate/membership.md)."""
 
 from dataclasses import replace
 
@@ -139,7 +139,7 @@ def test_follower_that_rejects_what_it_has_acknowledged_counts_no_more() -> None
 @pytest.mark.long
 @pytest.mark.parametrize("seeds", [range(1, 31), pytest.param(range(31, 301), marks=pytest.mark.nightly)], ids=str)
 def test_random_walks_with_wiped_disks_lose_no_entry_and_recover(seeds) -> None:
-    """Each term has at most one leader, and committed entries never change (docs/membership.md)."""
+    """Each term has at most one leader, and committed entries never change (docs/operate/membership.md)."""
     walks = [Walk(seed) for seed in seeds]
     for walk in walks:
         walk.run()

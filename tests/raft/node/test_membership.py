@@ -1,4 +1,4 @@
-"""Tests membership changes and lost disks in a group of nodes (thesis 4, docs/membership.md)."""
+"""Tests membership changes and lost disks in a group of nodes (thesis 4, docs/operate/membership.md)."""
 
 import asyncio
 from unittest.mock import Mock

@@ -1,4 +1,4 @@
-"""Tests that a node handles a process stall before it processes any message (docs/design.md)."""
+"""Tests that a node handles a process stall before it processes any message (docs/internals/design.md)."""
 
 from typing import Any
 

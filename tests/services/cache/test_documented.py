@@ -13,7 +13,7 @@ from mufakat_server.services.cache.replicated.tables import tags
 from mufakat_server.services.protocols.http import events
 
 DOCS = Path(__file__).parents[3] / "docs"
-TEXT = (DOCS / "http-api.md").read_text().partition("\n## Cache\n")[2]
+TEXT = (DOCS / "reference/http-api.md").read_text().partition("\n## Cache\n")[2]
 WORDS = " ".join(TEXT.split())
 
 
@@ -40,7 +40,7 @@ def test_waits_and_leases_have_the_same_bound():
 
 def test_mesi_example_in_the_concepts_page_matches_the_transitions():
     """Replays the table row by row and compares the state of every node."""
-    page = (DOCS / "concepts.md").read_text("utf-8")
+    page = (DOCS / "concepts/overview.md").read_text("utf-8")
     rows = re.findall(r"^\| (node\d) (writes|reads) \| (\w) \| (\w) \| (\w) \|$", page, re.MULTILINE)
     states: dict[str, State] = {"node1": "I", "node2": "I", "node3": "I"}
 

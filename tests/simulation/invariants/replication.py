@@ -189,7 +189,7 @@ class WritersSlowedBriefly(Observer):
     """A leader throttles writes for a lagging follower only for a bounded time. A group must make progress with its
     majority, even if one follower never catches up."""
 
-    section = "docs/design.md, Restart"
+    section = "docs/internals/design.md, Restart"
 
     def __init__(self, group) -> None:
         super().__init__(group)

@@ -24,7 +24,7 @@ LOCK = "lock-"
 
 
 def may_evict(policy: str, *, is_lock: bool, is_collection: bool, expires: bool) -> bool:
-    """The table of docs/redis.md, written without the product's categories."""
+    """The table of docs/reference/cache-rules.md, written without the product's categories."""
     allowed = {"noeviction": False, "volatile-first": not is_collection, "volatile-lru": expires, "allkeys-lru": True}
     return allowed[policy] and not is_lock
 

@@ -1,6 +1,6 @@
 """A minimal client for the WebSocket API, as a template for other languages. In Python, use `mufakat` instead.
 
-It follows the rules in docs/http-clients.md, except that it does not retry after a 429.
+It follows the rules in docs/clients/http-clients.md, except that it does not retry after a 429.
 """
 
 import asyncio

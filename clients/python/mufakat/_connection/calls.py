@@ -7,7 +7,7 @@
     other errors              raise the matching exception
     timeout                   raise OutcomeUnknown if possibly executed, else Unavailable or Overloaded
 
-The status and the reason of a response decide how it is handled; see docs/http-clients.md.
+The status and the reason of a response decide how it is handled; see docs/clients/http-clients.md.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ class SpaceGuard:
                 "the data limits do not fit into the memory limit, so the node will reject or evict data earlier",
                 limit_bytes=limit,
                 needed_bytes=needed,
-                advice="raise the memory limit, or lower the data limits (docs/sizing.md)",
+                advice="raise the memory limit, or lower the data limits (docs/operate/sizing.md)",
             )
         context.memory_needed_bytes = needed
 

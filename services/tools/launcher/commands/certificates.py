@@ -30,7 +30,7 @@ AUTHORITY = "ca"
 AUTHORITY_DAYS = 3_650
 #: Certificates are backdated by this much to allow for clock skew.
 CLOCK_MINUTES = 10
-REPLACING_ADVICE = 'Create a new CA in another folder, as "Replace the CA" in docs/security.md describes.'
+REPLACING_ADVICE = 'Create a new CA in another folder, as "Replace the CA" in docs/operate/tls.md describes.'
 
 
 class KeyPair(NamedTuple):

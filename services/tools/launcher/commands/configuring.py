@@ -67,7 +67,7 @@ def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
     elif _are_incompatible(cluster, after):
         echo(
             f"{names}: saved. Nodes with TLS and nodes without TLS cannot work together: run `mufakat down`, then "
-            "`mufakat up`. To switch without downtime, set MUFAKAT_TLS_OPTIONAL=true temporarily (docs/security.md)."
+            "`mufakat up`. To avoid downtime, set MUFAKAT_TLS_OPTIONAL=true temporarily (docs/operate/tls.md)."
         )
     else:
         echo(f"{names}: saved. `mufakat restart` applies it to one node at a time.")

@@ -14,7 +14,7 @@ pytest.importorskip("redis")
 #: The examples of one page build on each other, so they run as one program.
 PROGRAMS = {
     "README.md": "".join(program for program in code_blocks("../README.md", "python") if "import redis" in program),
-    "redis.md": "".join(code_blocks("redis.md", "python")),
+    "clients/redis.md": "".join(code_blocks("clients/redis.md", "python")),
 }
 
 

@@ -1,4 +1,4 @@
-// Client for the stream: concurrent requests to a node over one WebSocket (docs/http-api.md, "The stream").
+// Client for the stream: concurrent requests to a node over one WebSocket (docs/reference/http-api.md, "The stream").
 
 import { parse, stringify } from "./json.js";
 

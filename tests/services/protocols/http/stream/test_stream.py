@@ -265,7 +265,7 @@ async def test_the_documented_javascript_encodes_a_token_correctly():
     page = f"""
         const token = "{token}", address = "";
         globalThis.WebSocket = class {{ constructor(_, offered) {{ console.log(offered.join(",")); }} }};
-        {code_blocks("http-clients.md", "js")[2]}"""
+        {code_blocks("clients/http-clients.md", "js")[2]}"""
     node = await asyncio.create_subprocess_exec("node", "--eval", page, stdout=asyncio.subprocess.PIPE)
     offered = (await node.communicate())[0].decode().strip()
 

@@ -1,7 +1,7 @@
 """A table of the documented behaviour of Amazon SQS: operation, input, result and source.
 
 Each row starts with four empty queues. `jobs` and `dead` are standard queues. `jobs.fifo` has content-based
-deduplication, and `plain.fifo` does not. docs/sqs.md lists the intended differences, which have no rows.
+deduplication, and `plain.fifo` does not. docs/clients/sqs.md lists the intended differences, which have no rows.
 """
 
 from typing import Any, NamedTuple
