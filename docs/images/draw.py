@@ -183,7 +183,7 @@ def _towards(x1: float, y1: float, x2: float, y2: float) -> str:
 GROUPS = (
     ("Locks", "node", ("acquire", "renew", "release")),
     ("Queues", "queue", ("push", "deq", "ack")),
-    ("Cache (MESI)", "cache", ("put", "get", "delete")),
+    ("Cache (MESI)", "cache", ("put", "incr", "delete")),
 )
 GROUP_WIDTH, ENTRY_WIDTH = 270, 56
 

@@ -1,4 +1,4 @@
-"""Tests the nginx and HAProxy configurations of docs/operate/proxies.md, in front of nodes with that page's tokens.
+"""Tests the nginx and HAProxy configurations of docs/operate/proxies.md, in front of nodes with tokens.
 
 `tests/sqs_clients/test_failover.py` tests them with the SDKs.
 """

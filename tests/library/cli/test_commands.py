@@ -692,13 +692,14 @@ def test_docs_list_every_command_and_exit_code():
     "page",
     [
         pytest.param("clients/cli.md", marks=pytest.mark.long),
+        pytest.param("reference/lock-rules.md", marks=pytest.mark.long),
         pytest.param("guides/recipes.md", marks=pytest.mark.nightly),
     ],
 )
 def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
     """All examples of a page run in order in one shell."""
     script = "".join(code_blocks(page, "sh"))
-    assert "export MUFAKAT_NODES=" in script
+    assert "# -> " in script
 
     done = shell(node, re.sub(r"MUFAKAT_NODES=\S+", f"MUFAKAT_NODES={node}", script))
 

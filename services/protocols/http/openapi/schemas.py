@@ -5,7 +5,6 @@ exclude each other. A response field that is always sent is required. Responses 
 releases can add some.
 """
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -20,8 +19,6 @@ Schema = dict[str, Any]
 REF = "#/components/schemas/{name}"
 #: Without this format, code generators often use 32-bit integers.
 _INTEGER_FORMAT = "int64"
-#: Matches Markdown links. They are removed, because they point to docs that a node does not serve.
-_LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
 #: Matches the *escaped name* of a Redis key that is binary or not in database 0 (`services.cache.databases`). The
 #: pattern is slightly too lax: it also matches an escaped text key of database 0, which the server rejects.
@@ -131,8 +128,8 @@ def ref_to(kind: type[Struct]) -> Schema:
 
 
 def plain(text: str) -> str:
-    """Converts a docstring to one paragraph without links."""
-    return _LINK.sub(r"\1", " ".join(text.split()))
+    """Converts a docstring to one paragraph."""
+    return " ".join(text.split())
 
 
 def _with_nested(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
