@@ -157,17 +157,18 @@ def test_deleted_data_leaves_the_snapshots_of_a_small_disk():
         assert node.context.nodes["cache"].snapshotter.taken == 1
 
 
-def test_schedule_of_a_full_queue_leaves_the_reserve_to_the_others_and_fires_late():
+def test_schedule_of_a_full_queue_leaves_the_reserve_to_the_others_and_misses_runs():
     with cluster("queue") as world:
         send(world, 1_000)
         fill_memory(world, leader_first(world, "queue")[1:2])
         for queue in ("q", "nearly empty"):
-            call(world, "/queue/schedule", name=queue, queue=queue, every=5, payload=1)
-        world.sleep(7)
+            call(world, "/queue/schedule", name=queue, queue=queue, every=40, payload=1)
+        world.sleep(145)
 
         assert ask(world, "/queue/pop", queue="nearly empty")["ok"]
         assert ask(world, "/queue/purge", queue="q")["purged"] == 1_000
-        assert ask(world, "/queue/pop", queue="q", wait=2)["ok"]
+        world.sleep(11)
+        assert ask(world, "/queue/purge", queue="q")["purged"] == 1
 
 
 def test_schedules_stop_growing_after_their_reserve():

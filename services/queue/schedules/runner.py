@@ -9,9 +9,8 @@ up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cache
 from itertools import islice, takewhile
 
 import msgspec
@@ -87,34 +86,30 @@ async def fire_schedules(context: NodeContext, node: Replica[QueueMachine]) -> N
             await node.wait_until(lambda: node.leads)
         now_ms = context.wall_clock.now_ms()
         since_ms = period.since(now_ms, context.environment.clock_ms())
-        due = _ready_to_fire(context, node, now_ms)
-        if await _fire_due(node, due, now_ms, since_ms, times):
+        # While a node lacks space, the schedules stay due, and fire late.
+        if shortage(context, node) is None and await _fire_due(context, node, now_ms, since_ms, times):
             continue
         next_ms = store_of(node).schedules.next_ms()
         until_s = POLL_S if next_ms is None else (next_ms - now_ms) / 1000
-        # Sleep until the next due time. If that time has passed, a schedule could not fire, so pause first.
+        # Sleep until the next due time. If that time has passed, the proposal failed, so pause before the retry.
         await asyncio.sleep(min(until_s, aligned(POLL_S)) if until_s > 0 else POLL_S)
 
 
-def _ready_to_fire(context: NodeContext, node: Replica[QueueMachine], now_ms: int) -> list[Scheduled]:
-    """Returns the next due schedules. While a node lacks space for a queue, its schedules stay due, and fire late."""
-    if shortage(context, node) is not None:
-        return []
-    has_space = cache(lambda queue: shortage(context, node, [queue]) is None)
-    due = (each for each in store_of(node).schedules.due(now_ms) if has_space(each.said.queue))
-    return [*islice(due, PROPOSALS_MAX * FIRED_MAX)]
-
-
 async def _fire_due(
-    node: Replica[QueueMachine], due: list[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
+    context: NodeContext, node: Replica[QueueMachine], now_ms: int, since_ms: int, times: SharedTimes
 ) -> bool:
     """Proposes firings for the due schedules, and returns True if at least one proposal succeeded.
 
     Several entries are proposed concurrently, so that they wait for the disk writes together.
     """
+
+    def is_full(queue: str) -> bool:
+        return shortage(context, node, [queue]) is not None
+
+    due = [*islice(store_of(node).schedules.due(now_ms), PROPOSALS_MAX * FIRED_MAX)]
     proposals: list[asyncio.Task[bool]] = []
     while due and len(proposals) < PROPOSALS_MAX:
-        firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times))])
+        firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times, is_full))])
         headers = headers_of(due, firings) if node.machine.version >= Fire.FIELDS_SINCE["headers"] else ()
         del due[: len(firings)]
         proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + RETRY_MS, headers))))
@@ -140,16 +135,27 @@ async def _try_propose(node: Replica[QueueMachine], command: Fire) -> bool:
 
 
 def due_firings(
-    due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
-) -> Iterator[Firing]:
-    """Yields one `Firing` per schedule until a log entry is full. `since_ms` is the start of the `FiringPeriod`."""
+    due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes,
+    is_full: Callable[[str], bool] = lambda _: False,
+) -> Iterator[Firing]:  # fmt: skip
+    """Yields one `Firing` per schedule until a log entry is full. `since_ms` is the start of the `FiringPeriod`.
+
+    `is_full` tells whether scarce memory stops a queue. The state machine checks all other limits.
+    """
     left = MESSAGES_MAX
     for schedule in islice(due, FIRED_MAX):
+        if is_full(schedule.said.queue):
+            yield _postponed(schedule, now_ms)
+            continue
         firing = _firing_of(schedule, now_ms, since_ms, times, left)
         yield firing
         left -= len(firing.due)
         if not left:
             return
+
+
+def _postponed(schedule: Scheduled, now_ms: int) -> Firing:
+    return Firing(schedule.said.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
 
 
 def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTimes, most: int) -> Firing:
@@ -160,7 +166,7 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
     except BadTimes as error:
         # The node that accepted this schedule must have had a newer release or a newer time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
-        return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
+        return _postponed(schedule, now_ms)
     # Due times up to `missed_ms` are missed. A busy leader's own delay must not count, so measure their age at the
     # first moment when this leader could have fired: the schedule's `next_ms`, or `since_ms` if that is later.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
