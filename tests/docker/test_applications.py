@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 from contextlib import contextmanager
+from ipaddress import ip_network
 
 import pytest
 
@@ -79,7 +80,9 @@ def test_application_container_has_no_failed_call_while_each_leader_is_killed(se
 @pytest.mark.parametrize("publish", ["0.0.0.0", "the host's address"])
 def test_programs_everywhere_reach_all_services_from_one_address(tmp_path, built_image, publish):
     """A container on Docker's default network stands for another machine, because it reaches only published ports."""
-    gateway = json.loads(call_docker("network", "inspect", "bridge"))[0]["IPAM"]["Config"][0]["Gateway"]
+    (network, *_) = json.loads(call_docker("network", "inspect", "bridge"))[0]["IPAM"]["Config"]
+    # An engine omits the gateway until its first restart.
+    gateway = network.get("Gateway") or str(ip_network(network["Subnet"])[1])
     is_open, offset = publish == "0.0.0.0", free_port_offset("separated")
     given = {"IMAGE": built_image, "PUBLISH": publish if is_open else gateway, "AUTH_TOKENS": f"admin:{TOKEN}"}
     context = LauncherContext(Home(tmp_path), ENVIRON | {f"MUFAKAT_{name}": text for name, text in given.items()})
