@@ -195,7 +195,7 @@ def _dataset(results: Results) -> str:
 
     text = (
         f"Three cache nodes received {size_mib:,} MiB of values ({keys:,} keys with {dataset.VALUE_BYTES:,} bytes "
-        f"each) in {with_range(section.samples[dataset.LOAD][OURS])} s. They ran on Python {section.machine.python}."
+        f"each) in {with_range(section.samples[dataset.LOAD][OURS])} s."
     )
     rows = [
         row("usage of `bytes_max`", dataset.COUNTED),
@@ -230,7 +230,7 @@ def _items(results: Results) -> str:
 
     text = (
         f"In addition to its names and its value, a lock needs {size('lock')} bytes, a message {size('queue')} and a "
-        f"cache key {size('cache')}, on Python {section.machine.python}. A Redis element of 14 bytes needs these "
+        f"cache key {size('cache')}. A Redis element of 14 bytes needs these "
         "bytes in total (in parentheses: in Redis itself):"
     )
     head = ["elements per key", *(f"`{add.split()[0]}`" for add in ADDS)]

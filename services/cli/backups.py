@@ -75,8 +75,10 @@ def backup_command(
         raise UsageError(f"{flag} is for a running node and --data-dir is for a stopped node: give only one.")
     if data_dir is None and node:
         raise UsageError("--id requires --data-dir.")
-    if keep and (group or data_dir or not _is_folder(file)):
-        raise UsageError("--keep needs an existing folder as FILE, and backs up all groups of a running cluster.")
+    if keep and (group or data_dir):
+        raise UsageError("--keep backs up all groups of a running cluster, so it takes no --group or --data-dir.")
+    if keep and not _is_folder(file):
+        raise UsageError(f"--keep needs an existing folder, and {file} is not one.")
     with _target(file, keep) as target:
         if data_dir is None:
             address = _address(address, env_file)

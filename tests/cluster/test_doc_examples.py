@@ -41,6 +41,20 @@ def test_backups_page_restores_the_earlier_state(tmp_path):
         assert reader.type("mufakat cache get day") == "yesterday\n"
 
 
+@pytest.mark.nightly
+def test_storage_page_recovers_a_lock_from_the_last_disk(tmp_path):
+    with shell_for_make(tmp_path, free_port_offset("separated"), "separated") as reader:
+        reader.type('make up && PATH="$PWD/.venv/bin:$PATH"')
+        # Without node3, the write must reach the disk of node1.
+        reader.type("mufakat kill node3 && mufakat lock acquire A --owner ann && mufakat kill node2")
+        reader.type('rm -r "${MUFAKAT_HOME:?}"/separated/node{2,3}/data')
+
+        reader.read("operate/storage.md")
+
+        reader.type("mufakat stop node1")
+        assert "ann" in reader.type("mufakat lock status A")
+
+
 # The last page stops the cluster.
 @pytest.mark.parametrize("page", ["guides/locks.md", "guides/queues.md", "guides/cache.md", "start/quickstart.md"])
 def test_page_examples_produce_the_documented_output(page, reader):

@@ -129,6 +129,7 @@ def test_data_that_does_not_fit_is_written_only_with_the_proposed_settings(nodes
     rejected, dry = nodes.run("import", source.url), nodes.run("import", source.url, "--configure", "--dry-run")
     assert (rejected.exit_code, dry.exit_code, nodes.client().dbsize()) == (3, 0, 0)
     assert "does not fit" in rejected.output
+    assert "policy allkeys-lru replaces" in dry.output and "replaces" not in rejected.output
     assert nodes.client().config_get("maxmemory") == {"maxmemory": str(1 << 20)}
 
     assert nodes.run("import", source.url, "--configure").exit_code == 0

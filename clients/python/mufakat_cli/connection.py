@@ -130,7 +130,8 @@ class Cluster:
             if not has_server():
                 raise NoCluster(f"Specify the address of a node: {how}")
             raise NoCluster(
-                f"No cluster is running on this host. Start one with {suggest('up')}, or specify an address: {how}"
+                "No cluster is running in this folder or in MUFAKAT_HOME. "
+                f"Start one with {suggest('up')}, or specify an address: {how}"
             )
         ca = self._ca or (here.ca if here else None)
         with _as_bad_parameter("--node"):

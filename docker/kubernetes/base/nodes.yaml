@@ -193,7 +193,7 @@ spec:
             - name: tokens
               mountPath: /tokens
               readOnly: true
-      # Optional certificates and an optional token file (docs/operate/security.md).
+      # Optional certificates and an optional token file (docs/operate/kustomize.md).
       volumes:
         - name: certs
           secret:

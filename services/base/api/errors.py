@@ -200,7 +200,8 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "unreachable": ErrorSpec(
         503, "This node cannot reach the requested node, so the request was not executed. Use another node.",
-        "This node cannot reach the target of `/stream?node=` or `/relay/`. Not executed.", 1, RelayFailure,
+        "This node cannot reach the target of `/stream?node=` or `/relay/`. A stream adds `untrusted_certificate` if "
+        "that is the cause. Not executed.", 1, RelayFailure,
     ),
     "not_ready": ErrorSpec(
         503, "This node cannot serve all its groups yet. Use another node, or retry later.",

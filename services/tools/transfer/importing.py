@@ -38,6 +38,11 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
         proposed = proposal(current, before.usage, source.policy)
         echo(f"\n{report(before, current, proposed)}")
         _check(before, proposed if options.configure else current, options)
+        if options.configure and proposed.policy not in (current.policy, "noeviction"):
+            echo(
+                f"The source's policy {proposed.policy} replaces {current.policy} for all keys of the cluster. To "
+                "prevent evictions, run `mufakat cache eviction noeviction` after the import."
+            )
         if options.is_dry:
             echo("The import can start. This was a dry run, so nothing was changed.")
             return

@@ -709,8 +709,8 @@ def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
 @pytest.mark.long
 def test_cron_job_on_several_hosts_runs_once(node):
     """Uses the crontab line of docs/guides/locks.md. Each host finishes before the next host starts."""
-    (line,) = code_blocks("guides/locks.md", "text")
-    command = line.removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
+    (crontab,) = code_blocks("guides/locks.md", "text")
+    command = crontab.splitlines()[-1].removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
 
     runs = [shell(node, command) for _ in range(2)]
 

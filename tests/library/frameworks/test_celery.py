@@ -92,6 +92,16 @@ def test_celery_example_in_the_docs_works(shared):
     assert "3\n" == run(shared, "tasks.py")
 
 
+def test_task_that_raises_becomes_a_dead_letter_with_the_documented_setting(app, nodes, tmp_path):
+    write_tasks(tmp_path, nodes, 30)
+    with (tmp_path / "tasks.py").open("a") as tasks:
+        tasks.write("app.conf.task_acks_on_failure_or_timeout = False\n")
+    with worker(tmp_path, "one"), sync.connect(nodes) as mk:
+        app.send_task("tasks.add", (1, "text"))
+
+        assert len(wait_until(mk.queue(tmp_path.name).dead.list, timeout_seconds=30)) == 1
+
+
 def test_task_of_a_killed_pool_process_is_requeued_immediately(app, nodes, tmp_path):
     """The worker's main process requeues the task. `test_celery_program.py` kills a whole worker."""
     write_tasks(tmp_path, nodes, 3_600)

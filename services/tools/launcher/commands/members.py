@@ -89,9 +89,9 @@ def remove_member(context: LauncherContext, target: Target, node_id: str) -> Non
     if not target.remote and _stop_added(context, node_id):
         return
     if target.group:
-        echo(f"{node_id} was removed from `{target.group}`. Stop it, unless it serves other groups.")
+        echo(f"{node_id} was removed from `{target.group}`. Stop it, unless you still need it.")
     else:
-        echo(f"{node_id} was removed. Stop it if it is still running.")
+        echo(f"{node_id} was removed. Stop it, unless you add it again.")
 
 
 def scale(context: LauncherContext, group: str, count: int) -> None:
