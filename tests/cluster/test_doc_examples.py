@@ -20,6 +20,16 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocRunner]:
         yield reader
 
 
+def test_cache_guide_raises_the_size(reader):
+    define, *blocks = code_blocks("guides/cache.md", "sh")
+    (change,) = (each for each in blocks if "/admin/limits" in each)
+
+    reader.type(reader.filled(define + change))
+
+    (told,) = answers_in(reader.type(reader.filled("curl -s 'http://127.0.0.1:8200/admin/limits?group=cache'")))
+    assert told["groups"]["cache"]["bytes_max"]["value"] == 1 << 30
+
+
 def test_limits_example_shows_and_changes_a_limit(reader):
     (block,) = (each for each in code_blocks("reference/http-api.md", "sh") if "/admin/limits" in each)
     show, change = map(reader.filled, block.split("\n", 1))
