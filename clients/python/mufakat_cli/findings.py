@@ -62,6 +62,7 @@ _ADVICE = (
 #: A part of the reason of a node that was started from an old copy of its disk.
 _REVERTED = "went back in time"
 #: Advice for a group that has lost a majority of its disks.
+_IF_LOST = "If most disks are lost, first use `mufakat recover` (docs/operate/storage.md)."
 _RECOVER = (
     "Reattach a lost disk if you can. Otherwise use `mufakat recover` with a remaining disk, or `mufakat restore` "
     "with a backup."
@@ -231,7 +232,7 @@ def _leaders(view: ClusterView[NodeView], skipped: Collection[str]) -> Iterator[
             why = f"{len(here)} of {count} nodes are running, but a majority is required"
             if lost:
                 why = f"{', '.join(lost)} lost the stored data, but a majority of the {count} nodes must have it"
-            advice = f"Start {', '.join(away)} again." if away else _RECOVER
+            advice = f"Start {', '.join(away)} again. {_IF_LOST}" if away else _RECOVER
             yield Finding(f"`{group}` rejects all requests: {why}.", advice)
         elif view.leader_of(group) is None:
             what = f"`{group}` has no leader, so it rejects requests."

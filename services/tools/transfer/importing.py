@@ -41,7 +41,7 @@ def import_keys(source: Source, target: Target, options: Options) -> None:
         if options.configure and proposed.policy not in (current.policy, "noeviction"):
             echo(
                 f"The source's policy {proposed.policy} replaces {current.policy} for all keys of the cluster. To "
-                "prevent evictions, run `mufakat cache eviction noeviction` after the import."
+                "prevent evictions, run `mufakat cache eviction noeviction`, and import without `--configure`."
             )
         if options.is_dry:
             echo("The import can start. This was a dry run, so nothing was changed.")

@@ -184,6 +184,12 @@ def test_heal_skips_older_nodes_and_reports_those_that_do_not_respond(site):
     assert 0 == done.exit_code and done.stderr.startswith("Warning: c does not respond.")
 
 
+def test_heal_calls_a_delay_a_delay(site):
+    site.status = {"a": {**CUT, "partition": {"active": False, "seconds_left": 5.0, "delay_ms": 150}}}
+
+    assert "The delay of a has ended.\n" == run("heal a").stdout
+
+
 def test_heal_fails_for_a_named_node_that_does_not_respond_but_heals_the_others(site):
     site.status = {"a": CUT, "b": CUT, "c": AWAY}
 

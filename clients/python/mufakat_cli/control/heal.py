@@ -37,7 +37,8 @@ async def _heal(cluster: Cluster, named: Sequence[str]) -> None:
     document = {"ok": True, "healed": healed, "unreachable": unreachable}
     if not cluster.is_json:
         for node in healed:
-            click.echo(visible(f"The partition of {node} has ended."))
+            fault = "delay" if view.reports[node].is_slowed else "partition"
+            click.echo(visible(f"The {fault} of {node} has ended."))
         if responding and not healed and not failed:
             click.echo(visible(f"There is no partition on {', '.join(responding)}."))
     for node in unreachable:
