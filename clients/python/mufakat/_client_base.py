@@ -27,6 +27,7 @@ from ._handler import Handler
 from ._hold_checks import HoldChecker
 from ._isolation import Isolation
 from ._owners import Owners
+from ._system_threads import original
 from ._tasks import Background
 
 #: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.
@@ -219,7 +220,9 @@ def send_from_thread(client: ClientBase, requests: Callable[[Calls], Awaitable[o
         finally:
             await calls.nodes.close()
 
-    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+    # gevent's selector would run a hub in this thread, which can crash an interpreter that is exiting.
+    selector = original("selectors", "DefaultSelector")()
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
         runner.run(send())
 
 

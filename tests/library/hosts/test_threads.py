@@ -39,6 +39,14 @@ def load():
 jobs = gevent.joinall([gevent.spawn(load) for _ in range(20)], raise_error=True)
 assert [each.value for each in jobs] == [7] * 20 and runs == [1]
 """,
+    "start_no_hub_in_a_helper_thread": """
+from mufakat import _client_base, _system_threads
+found = []
+async def ask(calls):
+    found.extend([(await calls.ask("node.health", {}, changes=False))["ok"], bool(gevent.get_hub())])
+_system_threads.start_thread(lambda: _client_base.send_from_thread(mufakat.connect(url), ask), "helper")()
+assert found == [True, False], found
+""",
     "stop_waiting_at_a_timeout": """
 with mk.lock(key):
     assert gevent.spawn(gevent.with_timeout, 0.1, mk.lock(key).acquire, timeout_value="late").get() == "late"
@@ -81,6 +89,16 @@ def test_greenlets(case, order, node):
     start = PATCH + CONNECT if order == "patched_first" else CONNECT + PATCH
 
     assert run(f"{start}import gevent{GREENLETS[case]}print('done')", node, f"{case}-{order}") == "done\n"
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(sys.platform != "linux", reason="the test calls the C library")
+@pytest.mark.parametrize("case", ["compute_a_value_once", "exclude_each_other", "run_workers_in_the_programs_thread"])
+def test_no_thread_of_gevent_wakes_up_after_the_interpreter_has_ended(case, node):
+    """That would be a segmentation fault. The C library prolongs the short time in which it can happen."""
+    linger = "import ctypes; c = ctypes.CDLL(None); c.__cxa_atexit(c.sleep, ctypes.c_void_p(2), None)\n"
+
+    assert run(f"{PATCH}{CONNECT}import gevent{GREENLETS[case]}{linger}print('done')", node, case) == "done\n"
 
 
 def test_thread_connects_to_a_host_name_after_the_main_thread_has_returned(node, key):

@@ -11,12 +11,11 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-import time
 from functools import partial
 
 from .._client_base import ClientBase, Holder, send_from_thread
 from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls, now_s
-from .._system_threads import start_thread
+from .._system_threads import original, start_thread
 from ..errors import MufakatError, Refused
 
 #: Duration of a *fill lease*, the right to compute a missing value, unless it is renewed or the caller gives `lease`.
@@ -115,7 +114,8 @@ def _take_vacancy() -> bool:
 def _watch() -> None:
     """Runs in a thread, and ends when no function is running."""
     while True:
-        time.sleep(CHECK_SECONDS)
+        # gevent's `sleep` would run a hub in this thread, whose timer crashes an interpreter that is exiting.
+        original("time", "sleep")(CHECK_SECONDS)
         blocked: dict[ClientBase, list[Renewal]] = {}
         for renewal in filter(Renewal.needs_thread, _running.copy()):
             blocked.setdefault(renewal.client, []).append(renewal)
