@@ -24,4 +24,4 @@ async def test_an_expired_certificate_is_named_and_the_commands_know_that_its_no
         with pytest.raises(ApiError, match="certificate has expired; renew it") as caught:
             await relays._connect(session, Mock(), Mock(address=f"127.0.0.1:{port}", node_id="b"))
 
-    assert NotRelayed({"reason": caught.value.reason, "detail": caught.value.detail}).is_running
+    assert NotRelayed({"reason": caught.value.reason, "detail": caught.value.detail, **caught.value.facts}).is_running

@@ -2,12 +2,10 @@
 
 import socket as sockets
 from collections.abc import AsyncIterator
-from ssl import SSLCertVerificationError
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
-from aiohttp import ClientConnectorCertificateError, WSMsgType, WSServerHandshakeError
+from aiohttp import WSMsgType, WSServerHandshakeError
 
 from mufakat_server.services.protocols.http.client_addresses import CLIENT_HEADER, signed
 from mufakat_server.services.protocols.http.guard import TOKEN_SUBPROTOCOL
@@ -48,16 +46,6 @@ async def greeting_of(served: Served, path: str, **options: Any) -> Any:
     socket = await served.client.ws_connect(path, **options)
     ((_, _, greeting),) = await socket.receive_json()
     return socket, greeting
-
-
-async def test_an_untrusted_certificate_is_told_apart_from_a_dead_node(near, monkeypatch):
-    assert "untrusted_certificate" not in (await greeting_of(near, "/stream?node=dead"))[1]
-    expired = SSLCertVerificationError()
-    expired.verify_code, expired.verify_message = 10, "certificate has expired"
-    error = ClientConnectorCertificateError(None, expired)
-    monkeypatch.setattr(relay.Relaying, "check_node", AsyncMock(side_effect=error))
-
-    assert (await greeting_of(near, "/stream?node=far"))[1]["untrusted_certificate"] is True
 
 
 async def test_a_node_lists_the_nodes_that_it_knows_and_relays_streams_to_them_or_via_them(near):
