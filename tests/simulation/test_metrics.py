@@ -122,7 +122,7 @@ def test_number_of_series_is_bounded() -> None:
 
     page = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text("utf-8")
     assert usual < 2_000 and "under 2,000 series" in page
-    assert most < 55_000 and "at most 55,000" in page
+    assert most < 55_000 and "at most 55,000" in " ".join(page.split())
 
 
 @pytest.mark.long
