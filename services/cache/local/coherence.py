@@ -35,7 +35,7 @@ from .uses import Uses
 #: Maximum number of recently removed keys that a node remembers. Beyond that, it forgets the oldest removal. To be
 #: safe, it then assumes that any missing key may have been removed at the time of the forgotten removal.
 REMOVED_MAX = 100_000
-#: Maximum number of outdated removals that one call of `is_surely_absent` forgets.
+#: Maximum number of outdated removals that one call forgets, beyond the number that it adds.
 FORGOTTEN_PER_CALL_MAX = 100
 
 
@@ -182,13 +182,18 @@ class Coherence:
         """
         if self.store.has(key):
             return False
+        known_since_ms = self._forget_removals(FORGOTTEN_PER_CALL_MAX)
+        return self._last_removal(key).applied_ms <= known_since_ms
+
+    def _forget_removals(self, count_max: int) -> int:
+        """Forgets removals that every node with a lease has applied. Returns the latest time of such a removal."""
         known_since_ms = self._node.unpaused_ms() - self._node.removal_unknown_ms()
-        for _ in range(min(FORGOTTEN_PER_CALL_MAX, len(self._removed))):
+        for _ in range(min(count_max, len(self._removed))):
             oldest = next(iter(self._removed))
             if self._removed[oldest].applied_ms > known_since_ms:
                 break
             del self._removed[oldest]
-        return self._last_removal(key).applied_ms <= known_since_ms
+        return known_since_ms
 
     def _last_removal(self, key: str) -> Removal:
         return self._removed.get(hash(key), self._all_removed)
@@ -215,6 +220,8 @@ class Coherence:
 
     def _remember_removed(self, hashes: list[int], removal: Removal) -> None:
         removed = self._removed
+        # A sharer, or a node that reads no missing key, never calls `is_surely_absent`.
+        self._forget_removals(len(hashes) + FORGOTTEN_PER_CALL_MAX)
         for each in hashes:
             removed[each] = removal
             removed.move_to_end(each)

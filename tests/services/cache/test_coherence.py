@@ -55,6 +55,17 @@ def test_one_lookup_prunes_a_bounded_number_of_removals(node, monkeypatch):
     assert left == [3, 1, 0]
 
 
+def test_a_removal_prunes_only_old_removals_without_any_lookup(node):
+    node.remove("a", "b")
+    node.log.time_ms += 1
+    node.remove("c")
+    node.log.time_ms += RECENT_MS - 1
+
+    node.remove("d")
+
+    assert list(node.coherence._removed) == [*map(hash, "cd")]
+
+
 def test_evicted_removal_makes_every_absence_uncertain(node, monkeypatch):
     """This lasts as long as the evicted removal would have been recent. Removals are evicted one at a time."""
     monkeypatch.setattr(coherence, "REMOVED_MAX", 3)
