@@ -1,9 +1,11 @@
-"""Injects a schedule of faults into nodes: kill, graceful stop, freeze, partition and a lost disk."""
+"""Injects a schedule of faults that stop nodes, cut them off, take their disks or make them sick."""
 
 import asyncio
+import math
 import random
 import shutil
 import signal
+import sys
 import tempfile
 import time
 from collections import Counter
@@ -14,12 +16,16 @@ from typing import Any, NamedTuple
 
 import aiohttp
 
+from bench.faults import slow_sync, wrong_clock
 from bench.faults.namespaces import Networks, NoNamespaces
 from bench.nodes import Nodes
 from tests.chaos.checkers import listed
 
 STOP_SECONDS_MAX = 30.0
 RECOVERY_SECONDS_MAX = 120.0
+ROUND_TRIP_MS = 150
+#: This error exceeds every time to live in the workload.
+CLOCK_ERROR_SECONDS = 86_400
 
 
 class Fault(NamedTuple):
@@ -106,7 +112,10 @@ class Faults:
         if fault.kind == "restart":
             await self.stop(target)
             return told
-        inject = {"kill": self.kill, "freeze": self.freeze, "partition": self.cut, "wiped disk": self.wipe}
+        inject = {
+            "kill": self.kill, "freeze": self.freeze, "partition": self.cut, "wiped disk": self.wipe,
+            "slow link": self.delay, "hung disk": self.hang, "wrong clock": self.shift_clock,
+        }  # fmt: skip
         await inject[fault.kind](target, fault.seconds)
         return f"{told} for {fault.seconds:.1f} s"
 
@@ -156,6 +165,21 @@ class Faults:
         await asyncio.sleep(seconds)
         self._networks.heal()
 
+    async def delay(self, target: int, seconds: float) -> None:
+        assert await ask(self._nodes, target, "/admin/partition", {"seconds": seconds, "delay_ms": ROUND_TRIP_MS})
+        await asyncio.sleep(seconds)
+
+    async def hang(self, target: int, seconds: float) -> None:
+        slow_sync.set_sync(_sync_file(self._nodes.home, target), math.inf)
+        await asyncio.sleep(seconds)
+        slow_sync.set_sync(_sync_file(self._nodes.home, target), 0)
+
+    async def shift_clock(self, target: int, seconds: float) -> None:
+        file = _clock_file(self._nodes.home, target)
+        wrong_clock.set_error(file, self._random.choice((-1, 1)) * CLOCK_ERROR_SECONDS)
+        await asyncio.sleep(seconds)
+        wrong_clock.set_error(file, 0)
+
     async def leader(self) -> int | None:
         """Returns the index of the leader of a random group, or None if no node reports a leader."""
         for number in range(len(self._nodes.ids)):
@@ -164,6 +188,21 @@ class Faults:
                 if leader := groups[self._random.choice(sorted(groups))]["leader"]:
                     return self._nodes.ids.index(leader)
         return None
+
+
+def _sync_file(home: Path, number: int) -> Path:
+    return home / f"sync-ms-{number}"
+
+
+def _clock_file(home: Path, number: int) -> Path:
+    return home / f"clock-error-{number}"
+
+
+def _prepare_sickness(home: Path, number: int) -> tuple[str, ...]:
+    """Returns a command prefix through which two files control the disk and the clock of a node."""
+    slow_sync.set_sync(sync := _sync_file(home, number), 0)
+    wrong_clock.set_error(clock := _clock_file(home, number), 0)
+    return sys.executable, "-P", slow_sync.__file__, str(sync), wrong_clock.__file__, str(clock)
 
 
 @contextmanager
@@ -180,7 +219,8 @@ def faulty_nodes(
             print(f"no partitions: {error}")
         hosts = networks.hosts if networks else ("127.0.0.1",) * 3
         addresses = [(host, first_port + number) for number, host in enumerate(hosts)]
-        prefixes = networks.prefixes if networks else ()
+        namespaces = networks.prefixes if networks else [()] * 3
+        prefixes = [(*each, *_prepare_sickness(home, number)) for number, each in enumerate(namespaces)]
         nodes = Nodes(home, addresses, prefixes=prefixes, redis_ports=redis_ports, **environ)
         stack.callback(nodes.stop_all)
         nodes.start_all()

@@ -36,6 +36,8 @@ SMALL_BYTES, LARGE_BYTES = 100, 1_500
 VALUE_BYTES = 8_000
 #: This number of the latest values must be in the cache. They fill a small part of it.
 RECENT_VALUES = 200
+#: Programs also read this number of older values. They exceed the soak test's cache, so some are evicted.
+OLD_VALUES = 12_000
 LABELS = {True: "ok", False: "FAILED", None: "skipped"}
 FINDINGS_SHOWN_MAX = 20
 
@@ -79,6 +81,10 @@ class Workload:
         self._is_running = True
         self._numbers = count()
         self._recent: deque[int] = deque(maxlen=RECENT_VALUES)
+        self._old: deque[int] = deque(maxlen=OLD_VALUES)
+        #: The latest values that a read found evicted. No node may return them afterwards.
+        self._evicted: deque[int] = deque(maxlen=3)
+        self.evicted_reads = 0
         self.wrong: list[str] = []
         self.calls = Calls(self.wrong, (mufakat.MufakatError, NoResponse))
         self.messages = {name: Messages(self.wrong, name) for name in addresses}
@@ -92,6 +98,10 @@ class Workload:
     @property
     def backlog(self) -> int:
         return sum(max(0, each.sent - each.consumed) for each in self.messages.values())
+
+    @property
+    def has_values(self) -> bool:
+        return bool(self._recent)
 
     @property
     def _phase_s(self) -> float:
@@ -249,8 +259,12 @@ class Workload:
 
     async def read(self, client: Any, name: str) -> None:
         with self._timed(name, "get"):
-            if self._recent and self._random.random() < 0.2:
+            chance = self._random.random() if self._recent else 1
+            if chance < 0.2:
                 await self._read_value(client, self._random.choice(self._recent))
+            elif chance < 0.3:
+                numbers = self._evicted if self._evicted and chance < 0.25 else self._old
+                await self._read_old_value(client, self._random.choice(numbers))
             else:
                 await self._read_counter(client, self._random.choice(COUNTERS))
 
@@ -263,8 +277,19 @@ class Workload:
         if value != text_of(number, VALUE_BYTES):
             self.wrong.append(f"value-{number} was read as {value!r:.40} shortly after its write")
 
+    async def _read_old_value(self, client: Any, number: int) -> None:
+        was_evicted = number in self._evicted
+        value = await client.get(f"value-{number}")
+        if value is None:
+            self.evicted_reads += 1
+            if number not in self._evicted:
+                self._evicted.append(number)
+        elif was_evicted or value != text_of(number, VALUE_BYTES):
+            self.wrong.append(f"value-{number} was read as {value!r:.40}" + " after its eviction" * was_evicted)
+
     async def fill(self, client: Any, name: str) -> None:
         number = next(self._numbers)
         with self._timed(name, "put"):
             await client.put(f"value-{number}", text_of(number, VALUE_BYTES))
             self._recent.append(number)
+            self._old.append(number)

@@ -21,8 +21,11 @@ from tests.chaos.workload import CLIENTS
 FIRST_PORT = 13_340
 REDIS_PORTS = (13_350, 13_351, 13_352)
 SETTINGS = {
+    "MUFAKAT_ALLOW_PARTITIONS": "true",
     "MUFAKAT_BOOTSTRAP": "all",
     "MUFAKAT_REPLACE_EMPTY": "true",
+    # The programs read too slowly for the default. With this value, nodes both enter and leave the sharers.
+    "MUFAKAT_CACHE_SHARING_READS_MIN": "20",
     # With the default sizes, the log of the locks would not even fill its first file in an hour.
     "MUFAKAT_SNAPSHOT_ENTRIES": "10000",
     "MUFAKAT_SNAPSHOT_BYTES": str(32 << 20),

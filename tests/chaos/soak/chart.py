@@ -16,7 +16,7 @@ COLORS = ("#0e7c86", "#d1770a", "#7b4fb0", "#c23b55")
 
 def draw(samples: Sequence[Sample], faults: Sequence[Injected], path: Path) -> None:
     figure = Figure(figsize=(10, 10), layout="constrained")
-    panels = figure.subplots(6, sharex=True, height_ratios=(1.2, 1.2, 2, 2, 2, 2.4))
+    panels = figure.subplots(6, sharex=True, height_ratios=(1.8, 1.2, 2, 2, 2, 2.4))
     marks, backlog, *usages, latency = panels
     minutes = [each.seconds / 60 for each in samples]
 
@@ -27,7 +27,7 @@ def draw(samples: Sequence[Sample], faults: Sequence[Injected], path: Path) -> N
     backlog.set_ylabel("backlog")
     for axes, resource in zip(usages, (MEMORY, DISK, FILES), strict=True):
         for number in range(len(samples[0].nodes)):
-            label = f"node{number + 1}" + (", not restarted after minute 10" if number == SURVIVOR else "")
+            label = f"node{number + 1}" + (", never restarted" if number == SURVIVOR else "")
             values = [each.nodes[number].get(resource, math.nan) for each in samples]
             axes.plot(minutes, values, label=label, color=COLORS[number], lw=1.8 if number == SURVIVOR else 0.8)
         axes.set(ylabel=resource, ylim=(0, None))

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -13,15 +14,17 @@ from tests.chaos.checkers import Verdict
 
 #: The load repeats with this period. The nodes keep idempotency keys for the same time.
 PERIOD_SECONDS = 600
-#: The usage may rise for two periods. `levels_off` compares the last period with the third.
+#: The usage may rise for two periods. `levels_off` compares the later periods with the third.
 WARM_UP_SECONDS = 2 * PERIOD_SECONDS
 FULL_SECONDS = 6 * PERIOD_SECONDS
-#: The allowed growth, as a share of the usage in the third period.
-GROWTH_SHARE_MAX = 0.1
 
 #: The usage of each resource, with the unit in its name. It is empty while the node is down.
 Usage = dict[str, float]
 MEMORY, DISK, FILES = "memory, MiB", "disk, MiB", "open files"
+#: The allowed growth, as a share of the usage in the third period.
+GROWTH_SHARES_MAX = {MEMORY: 0.03, DISK: 0.1, FILES: 0.1}
+#: A slow leak stays below that limit. It shows as a rise in every period, by more than this share of the limit.
+STEADY_SHARE_MAX = 1 / 6
 
 
 class Sample(NamedTuple):
@@ -59,18 +62,26 @@ def _disk_bytes(folder: Path) -> int:
 
 
 def levels_off(samples: Sequence[Sample], number: int, resource: str) -> Verdict:
-    """Compares the medians of two periods. A median ignores short peaks, such as that of a snapshot."""
-    name, end_s = f"node{number + 1} {resource}", samples[-1].seconds
-    if end_s < FULL_SECONDS:
+    """Compares each period with the third, at the same points of the backlog's cycle."""
+    name = f"node{number + 1} {resource}"
+    if samples[-1].seconds < FULL_SECONDS:
         return Verdict(None, f"{name}: this check needs a run of {FULL_SECONDS} s")
-    first, last = (
-        median(
-            each.nodes[number][resource]
-            for each in samples
-            if each.nodes[number] and 0 <= each.seconds - start_s < PERIOD_SECONDS
-        )
-        for start_s in (WARM_UP_SECONDS, end_s - PERIOD_SECONDS)
+    starts = range(WARM_UP_SECONDS, int(samples[-1].seconds) - PERIOD_SECONDS + 1, PERIOD_SECONDS)
+    periods = [_by_minute(samples, number, resource, start_s) for start_s in starts]
+    first, limit = periods[0], GROWTH_SHARES_MAX[resource]
+    growths = [median(each[minute] / first[minute] - 1 for minute in each.keys() & first.keys()) for each in periods]
+    keeps_rising = all(later - earlier > STEADY_SHARE_MAX * limit for earlier, later in pairwise(growths))
+    text = (
+        f"{name}: {median(first.values()):.0f} in minutes 20 to 30, then "
+        f"{', '.join(f'{each:+.1%}' for each in growths[1:])} (limit: {limit:+.0%} at the end, and no steady rise)"
     )
-    allowed = first * (1 + GROWTH_SHARE_MAX)
-    text = f"{name}: {first:.0f} after the warm-up, {last:.0f} in the last ten minutes (limit: {allowed:.0f})"
-    return Verdict(last <= allowed, text)
+    return Verdict(growths[-1] <= limit and not keeps_rising, text)
+
+
+def _by_minute(samples: Sequence[Sample], number: int, resource: str, start_s: int) -> dict[int, float]:
+    """Returns the usage in each minute of a period. A median ignores short peaks, such as that of a snapshot."""
+    minutes: dict[int, list[float]] = {}
+    for each in samples:
+        if each.nodes[number] and 0 <= each.seconds - start_s < PERIOD_SECONDS:
+            minutes.setdefault(int(each.seconds - start_s) // 60, []).append(each.nodes[number][resource])
+    return {minute: median(values) for minute, values in minutes.items()}

@@ -12,6 +12,7 @@ from bench.users import Address
 from tests.chaos.checkers import Verdict
 from tests.chaos.faults import Faults, ask
 from tests.chaos.soak import resources
+from tests.chaos.soak.coverage import Coverage
 from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample
 from tests.chaos.soak.schedule import SURVIVOR, schedule
 from tests.chaos.workload import Workload
@@ -38,6 +39,7 @@ class Soak:
         self.faults = faults
         self._schedule = schedule(seconds, faults.can_cut, random.Random(seed))
         self.samples: list[Sample] = []
+        self._coverage = Coverage(nodes)
 
     def _clock(self) -> float:
         return time.monotonic() - self._began_s
@@ -49,12 +51,14 @@ class Soak:
             key = tasks.create_task(self._repeat_key(client.queue("keyed")))
             watch = tasks.create_task(self._watch())
             faults = tasks.create_task(self.faults.run(self._schedule, self._seconds))
+            tasks.create_task(self._coverage.watch(until=faults))
             queues = await self.workload.run(client, asyncio.wait([faults, watch]), DRAIN_SECONDS_MAX)
         return [
             *queues,
             key.result(),
             *[await self._compare(group) for group in ("lock", "queue", "cache")],
-            await self._check_cache(),
+            *await self._check_cache(),
+            *self._coverage.sicknesses(self.faults.done),
             *(self._check_log(node_id) for node_id in self._nodes.ids),
             *(resources.levels_off(self.samples, SURVIVOR, resource) for resource in (MEMORY, FILES)),
             *(resources.levels_off(self.samples, number, DISK) for number in range(len(self._nodes.ids))),
@@ -103,11 +107,14 @@ class Soak:
                 return Verdict(is_equal, f"{group}: the nodes {'agree' if is_equal else 'differ'} at index {index:,}")
         return Verdict(False, f"{group}: the nodes did not reach one index")
 
-    async def _check_cache(self) -> Verdict:
+    async def _check_cache(self) -> list[Verdict]:
+        if not self.workload.has_values:
+            return []
         answer = await ask(self._nodes, SURVIVOR, "/admin/limits?group=cache")
-        used = answer["groups"]["cache"]["bytes_max"]["used"]
-        is_full = used > 0.9 * CACHE_BYTES
-        return Verdict(used <= CACHE_BYTES if is_full else None, f"the cache is {used / CACHE_BYTES:.0%} full")
+        used, evicted = answer["groups"]["cache"]["bytes_max"]["used"], self.workload.evicted_reads
+        text = f"the cache is {used / CACHE_BYTES:.0%} full, and {evicted:,} reads found a value evicted"
+        is_early = not evicted and self._seconds < resources.WARM_UP_SECONDS
+        return [Verdict(None if is_early else used <= CACHE_BYTES and evicted > 0, text), self._coverage.sharing()]
 
     def _check_log(self, node_id: str) -> Verdict:
         text = (self._nodes.home / f"{node_id}.log").read_text("utf-8", "replace")
