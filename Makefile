@@ -213,8 +213,9 @@ chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs us
 chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minutes while clients write: SECONDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.operator --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 
-chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
-	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
+chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n FROM=release
+	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED)) \
+		$(if $(FROM),--release $(FROM))
 
 soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECONDS=n SEED=n ONLY=protocol (partitions as root)
 	@$(BIN)/python -m tests.chaos.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) \
@@ -251,7 +252,7 @@ bench-redis: $(DEV)  ## compare Redis commands and BullMQ jobs with Redis, alone
 bench-transfer: $(DEV)  ## import a million keys from Redis during a leader kill, export them, and compare
 	$(BIN)/python -m bench.transfer
 
-bench-backlog: $(DEV)  ## check a backlog on disk, and a large cache: PART="table large cycle cache" MIB=size
+bench-backlog: $(DEV)  ## check a backlog on disk, and a large cache: PART="table large cycle cache drained" MIB=size
 	@$(BIN)/python -m bench.backlog $(PART) $(if $(MIB),--mib $(MIB))
 
 bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script

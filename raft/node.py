@@ -208,8 +208,10 @@ class RaftNode(Driver[StateMachineT]):
             return StorageFailed(_DISK_FULL)
         return DiskStuck(f"node {self.stuck_reason}; use another node")
 
-    def request_snapshot(self) -> None:
+    def request_snapshot(self, *, drop_log: bool = False) -> None:
         self.snapshotter.is_requested = True
+        if drop_log:
+            self.snapshotter.drop_log()
 
     def limit_log(self, bytes_max: int) -> None:
         self.snapshotter.limit_log(bytes_max)

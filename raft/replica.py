@@ -157,8 +157,9 @@ class RaftReplica(Protocol[StateMachineT]):
     def why_no_writes(self) -> RaftError | None:
         """Returns the error for writes if the replica is closed or its disk is full or stuck."""
 
-    def request_snapshot(self) -> None:
-        """Takes a snapshot soon, to free disk space."""
+    def request_snapshot(self, *, drop_log: bool = False) -> None:
+        """Takes a snapshot soon, to free disk space. With `drop_log`, the entries that are applied now then leave the
+        memory, unless a follower is catching up."""
 
     def limit_log(self, bytes_max: int) -> None:
         """Takes snapshots after at most about this much log, because memory or disk space is scarce."""

@@ -42,8 +42,8 @@ DIVIDED_BY_FEATURE = ("services.queue", "services.cache")
 #: The only imports that the Raft core may use: no clock, socket, file, task or logger. `msgspec` is allowed because
 #: each write creates a dozen objects, and its structs are much cheaper than dataclasses.
 CORE_MAY_IMPORT = (
-    "__future__", "abc", "bisect", "collections", "dataclasses", "enum", "functools", "itertools", "math", "msgspec",
-    "operator", "random.Random", "typing",
+    "__future__", "abc", "array", "bisect", "collections", "dataclasses", "enum", "functools", "itertools", "math",
+    "msgspec", "operator", "random.Random", "typing",
 )  # fmt: skip
 #: A state machine must not import these, even indirectly, because `apply` is a pure function of the log (known bug
 #: 77).

@@ -1,6 +1,6 @@
 """Checks the targets for a queue backlog and for a large cache on real local nodes.
 
-    python -m bench.backlog [table] [large] [cycle] [cache] [--mib 100]     (`make bench-backlog PART=large MIB=100`)
+    python -m bench.backlog [PART...] [--mib 100]     (`make bench-backlog PART=large MIB=100`)
 
 The exit status is 1 if a target is missed or cannot be measured.
 """
@@ -8,11 +8,14 @@ The exit status is 1 if a target is missed or cannot be measured.
 import argparse
 import traceback
 
-from bench.backlog import cache, large, rates, table
+from bench.backlog import cache, drained, large, rates, table
 from bench.backlog.figures import Figures
 from bench.program import run_program
 
-PARTS = {"table": table.measure, "large": large.measure, "cycle": rates.measure, "cache": cache.measure}
+PARTS = {
+    "table": table.measure, "large": large.measure, "cycle": rates.measure, "cache": cache.measure,
+    "drained": drained.measure,
+}  # fmt: skip
 
 
 def main() -> int:

@@ -7,6 +7,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from bench.backlog.traffic import BACKLOG
 from bench.nodes import Nodes
 from bench.operating import STEP_SECONDS_MAX, ask, wait_for
 from bench.systems.mufakat import free_addresses
@@ -68,6 +69,11 @@ def status(nodes: Nodes, number: int = 0) -> Any:
 
 def statuses(nodes: Nodes) -> list[Any]:
     return [status(nodes, number) for number in range(len(nodes.ids))]
+
+
+def is_backlog_empty(nodes: Nodes) -> bool:
+    stats = ask(nodes.addresses[0], f"/queue/stats?queue={BACKLOG}")
+    return not (stats["ready"] or stats["in_flight"] or stats["delayed"])
 
 
 def leader(nodes: Nodes) -> int:

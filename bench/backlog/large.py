@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from bench.backlog import rates
-from bench.backlog.clusters import leader, queue_nodes, restart, start, temporary_home
+from bench.backlog.clusters import is_backlog_empty, leader, queue_nodes, restart, start, temporary_home
 from bench.backlog.figures import Figures, listed, say
 from bench.backlog.probes import MIB, memory_peaks
 from bench.backlog.traffic import BACKLOG, PAYLOAD_BYTES, Received, Traffic, drain, fill, trickle
@@ -140,14 +140,10 @@ def _run_commands(commands: Sequence[Sequence[str]]) -> tuple[list[float], str]:
 
 
 def _drain(figures: Figures, nodes: Nodes, sent: int) -> None:
-    def is_empty() -> bool:
-        stats = ask(nodes.addresses[0], f"/queue/stats?queue={BACKLOG}")
-        return not (stats["ready"] or stats["in_flight"] or stats["delayed"])
-
     start(nodes)
     figures.note("data directories before the drain", listed(_directories_mib(nodes), "MiB"))
     received, began = Received(sent), time.monotonic()
-    traffic = run(drain(nodes.addresses, received, is_empty))
+    traffic = run(drain(nodes.addresses, received, lambda: is_backlog_empty(nodes)))
     figures.note("drain", f"{time.monotonic() - began:.1f} s")
     figures.note("drain: rejected or failed requests, all retried", traffic.shown_failures())
     shown = f"{received.intact:,} intact, {received.missing:,} missing, {received.damaged:,} damaged"

@@ -28,16 +28,17 @@ _DRAIN_CLIENTS, _DRAIN_BATCH = 4, 100
 Post = Callable[[str, object], Awaitable[Any]]
 
 
-def payload(number: int) -> str:
+def payload(number: int, size: int = PAYLOAD_BYTES) -> str:
     """Returns the payload of a message: its number, followed by a hash of that number."""
     head = f"{number:0{_NUMBER_DIGITS}}"
-    return head + hashlib.shake_128(head.encode()).hexdigest((PAYLOAD_BYTES - _NUMBER_DIGITS) // 2)
+    return head + hashlib.shake_128(head.encode()).hexdigest((size - _NUMBER_DIGITS) // 2)
 
 
 @dataclass
 class Traffic:
     """The results of some clients."""
 
+    payload_bytes: int = PAYLOAD_BYTES
     #: Messages whose send was acknowledged.
     sent: int = 0
     #: Duration of the slowest send, including its retries.
@@ -49,7 +50,7 @@ class Traffic:
         return ", ".join(f"{count:,} ({reason})" for reason, count in self.failures.most_common()) or "0"
 
     async def send(self, post: Post, queue: str, numbers: Sequence[int]) -> None:
-        messages = [{"payload": payload(number)} for number in numbers]
+        messages = [{"payload": payload(number, self.payload_bytes)} for number in numbers]
         began = time.monotonic()
         if len(messages) == 1:
             await post("/queue/push", {"queue": queue, **messages[0]})
@@ -101,10 +102,12 @@ class Progress:
             say(f"  {done / self._total:.0%} after {now - self._began:.0f} s")
 
 
-async def fill(addresses: Sequence[Address], messages: int, *, clients: int, batch: int) -> Traffic:
+async def fill(
+    addresses: Sequence[Address], messages: int, *, clients: int, batch: int, size: int = PAYLOAD_BYTES
+) -> Traffic:
     """Sends the messages with the numbers below `messages` to the backlog."""
-    say(f"Sending {messages:,} messages of 10 kB: {clients} HTTP clients on all nodes, {batch} messages per request.")
-    traffic, firsts, progress = Traffic(), iter(range(0, messages, batch)), Progress(messages)
+    say(f"Sending {messages:,} messages of {size:,} bytes: {clients} HTTP clients on all nodes, {batch} per request.")
+    traffic, firsts, progress = Traffic(size), iter(range(0, messages, batch)), Progress(messages)
 
     async def work(post: Post) -> None:
         for first in firsts:
@@ -144,8 +147,8 @@ async def trickle(address: Address, first: int, per_second: int, until: asyncio.
 class Received:
     """Compares received payloads with the messages that were sent, which have the numbers below `sent`."""
 
-    def __init__(self, sent: int) -> None:
-        self._is_seen = bytearray(sent)
+    def __init__(self, sent: int, size: int = PAYLOAD_BYTES) -> None:
+        self._is_seen, self._size = bytearray(sent), size
         self.intact = self.damaged = self.duplicates = 0
 
     @property
@@ -155,7 +158,8 @@ class Received:
     def add(self, payloads: Iterable[object]) -> None:
         for each in payloads:
             head = str(each)[:_NUMBER_DIGITS]
-            if not head.isdecimal() or (number := int(head)) >= len(self._is_seen) or each != payload(number):
+            number = int(head) if head.isdecimal() else len(self._is_seen)
+            if number >= len(self._is_seen) or each != payload(number, self._size):
                 self.damaged += 1
             elif self._is_seen[number]:
                 self.duplicates += 1

@@ -1,6 +1,7 @@
 """Adapter for a local Mufakat cluster that runs the code of any checkout. It uses HTTP."""
 
 import json
+import random
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -155,7 +156,8 @@ def snapshot_index(address: Address, work: str) -> int:
 
 def free_addresses(nodes: int) -> tuple[Address, ...]:
     """Returns unused addresses, so that a node of another cluster is not mistaken for a node of this cluster."""
-    for first in range(*_PORTS):
+    # Two programs that search at the same time must not find the same ports.
+    for first in random.sample(range(*_PORTS), len(range(*_PORTS))):
         ports = range(first, first + nodes)
         if all(is_port_free("127.0.0.1", port + shift) for port in ports for shift in (0, PEER_PORT_OFFSET)):
             return tuple(("127.0.0.1", port) for port in ports)

@@ -4,8 +4,9 @@ Each sample describes only its own interval. All columns must be registered with
 interval ends. If the node stalled, the missed intervals are a gap, with None in every column.
 """
 
-from collections import deque
+from array import array
 from collections.abc import Callable, Mapping, Sequence
+from math import isnan, nan
 
 from .metric_families import SECONDS_BOUNDS
 from .no_sample import NoSample
@@ -31,7 +32,8 @@ class History:
         self.ended_ms = now_ms
         self._sampled_ms = now_ms
         self._measures: list[tuple[tuple[str, ...], Measure]] = []
-        self._columns: dict[str, deque[float | None]] = {}
+        #: A gap is NaN. An object for each number would keep the memory of deleted data from returning to the system.
+        self._columns: dict[str, array[float]] = {}
         self._followers: list[Callable[[float, int], None]] = []
 
     @property
@@ -42,7 +44,7 @@ class History:
         """Registers `measure` as the source of the columns `names`."""
         assert self._columns.keys().isdisjoint(names), names
         self._measures.append((names, measure))
-        self._columns.update((name, deque(maxlen=SAMPLES_MAX)) for name in names)
+        self._columns.update((name, array("d")) for name in names)
 
     def follow(self, take_sample: Callable[[float, int], None]) -> None:
         """Calls `take_sample(seconds, intervals)` after each sample. Both give the time since the previous sample."""
@@ -56,21 +58,27 @@ class History:
         seconds = (now_ms - self._sampled_ms) / 1000
         self._sampled_ms = now_ms
         self.ended_ms += passed * _INTERVAL_MS
-        gap = [None] * min(passed, SAMPLES_MAX)
+        gap = [nan] * min(passed, SAMPLES_MAX)
         for names, measure in self._measures:
             try:
                 numbers = measure(seconds)
             except NoSample:
                 numbers = [None] * len(names)
             for name, number in zip(names, numbers, strict=True):
-                rounded = None if number is None else round(number, 2)
+                rounded = nan if number is None else round(number, 2)
                 self._columns[name].extend([rounded] if passed == 1 else gap)
+                del self._columns[name][:-SAMPLES_MAX]
         for take_sample in self._followers:
             take_sample(seconds, passed)
 
     def columns(self, samples: int = SAMPLES_MAX) -> Mapping[str, list[float | None]]:
         """Returns the last `samples` values of each column, oldest first. All columns have the same length."""
-        return {name: list(column)[-samples:] for name, column in self._columns.items()}
+        return {name: [*map(_shown, column[-samples:])] for name, column in self._columns.items()}
+
+
+def _shown(number: float) -> float | None:
+    """Counts must stay integers in JSON."""
+    return None if isnan(number) else int(number) if number.is_integer() else number
 
 
 class Rates:

@@ -10,6 +10,7 @@ a laptop's sleep changes nothing, but a busy host soon gets longer timeouts:
 These values decide only when a node suspects a failure. Safety never depends on them, and leases do not use them.
 """
 
+from array import array
 from collections import deque
 from dataclasses import dataclass
 from random import Random
@@ -49,8 +50,8 @@ class Timeouts:
         #: Set at each delay. `raft.health` resets it.
         self.was_delayed = False
         self._delays: deque[_Delay] = deque()
-        #: The start and end of the latest pauses, newest first.
-        self._pauses: deque[tuple[int, int]] = deque(maxlen=PAUSES_MAX)
+        #: The start and end of the latest pauses, newest first. Objects would keep freed memory from returning.
+        self._pauses = array("q")
 
     def draw_ms(self, random: Random) -> int:
         """Returns a random election timeout."""
@@ -59,15 +60,15 @@ class Timeouts:
 
     def awake_ms(self, since_ms: int, now_ms: int) -> int:
         """Returns the elapsed time without this process's pauses. A paused node cannot tell if a peer is silent."""
-        elapsed_ms = now_ms - since_ms
-        for start_ms, end_ms in self._pauses:
-            if end_ms <= since_ms:
+        elapsed_ms, times = now_ms - since_ms, iter(self._pauses)
+        for start_ms in times:
+            if (end_ms := next(times)) <= since_ms:
                 break
             elapsed_ms -= end_ms - max(start_ms, since_ms)
         return elapsed_ms
 
     def on_pause(self, start_ms: int, now_ms: int) -> None:
-        self._pauses.appendleft((start_ms, now_ms))
+        self._pauses = array("q", (start_ms, now_ms)) + self._pauses[: 2 * (PAUSES_MAX - 1)]
         self.on_delay(start_ms, now_ms)
 
     def on_delay(self, start_ms: int, now_ms: int) -> None:

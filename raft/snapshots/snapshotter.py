@@ -101,6 +101,8 @@ class Snapshotter:
         self._not_before_ms = 0
         #: The service sets this to get a snapshot before it is due.
         self.is_requested = False
+        #: The in-memory log retains no entry up to this index after a snapshot.
+        self._unwanted_index: Index = 0
         #: The work units counted up to the last snapshot or restore.
         self._work_before = 0
         self.interval = interval_after(0, node.config)
@@ -242,7 +244,7 @@ class Snapshotter:
         """Compacts the in-memory log, unless a newer snapshot from the leader was installed in the meantime."""
         node = self._node
         if meta.index > node.core.log.snapshot.index:
-            retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
+            retain_from, needed_from = self._in_memory_from(meta.index), catching_up.needed_from(node.core)
             first = min(retain_from, needed_from, node.core.log.first_index + DROPPED_ENTRIES_MAX)
             self.retains_extra_entries = first < retain_from
             node.core.snapshot_taken(meta, first)
@@ -261,10 +263,17 @@ class Snapshotter:
             index, entries_max=config.snapshot_retain_entries, bytes_max=self.interval.retain_bytes_max
         )
 
+    def _in_memory_from(self, index: Index) -> Index:
+        return max(self._retain_from(index), min(index, self._unwanted_index) + 1)
+
+    def drop_log(self) -> None:
+        """Drops the applied entries from memory as soon as a snapshot covers them."""
+        self._unwanted_index, self.retains_extra_entries = self._node.applier.applied_index, True
+
     def release_log(self) -> None:
         """Drops extra entries, once the lagging followers have caught up or the leader gives up on them."""
         core = self._node.core
-        retain_from = self._retain_from(core.log.snapshot.index)
+        retain_from = self._in_memory_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
             first = min(retain_from, core.log.first_index + DROPPED_ENTRIES_MAX)
             self.retains_extra_entries = first < retain_from

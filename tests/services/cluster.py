@@ -359,7 +359,7 @@ class Replica(RaftReplica):
     def why_no_writes(self):
         return self.closed
 
-    def request_snapshot(self):
+    def request_snapshot(self, *, drop_log=False):
         """There is no disk, so all payloads stay in the state."""
 
     def limit_log(self, bytes_max):

@@ -62,8 +62,11 @@ class LoopPauses:
             self._usage = self._take_cpu_ms(now_ms) / elapsed_ms
 
     def sample_scheduler(self) -> None:
-        """Stores the scheduler's counters. Call it every `INTERVAL_SECONDS`."""
+        """Stores the scheduler's counters, and forgets old pauses. Call it every `INTERVAL_SECONDS`."""
         self._counts.append(self._environment.scheduler_counts())
+        since_ms = self._environment.clock_ms() - WINDOW_SECONDS * 1000
+        while self._pauses and self._pauses[0].start_ms < since_ms:
+            self._pauses.popleft()
 
     def on_pause(self, start_ms: int, now_ms: int) -> None:
         # All replicas share the event loop, so each of them reports the same pause.

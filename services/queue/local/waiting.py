@@ -99,6 +99,8 @@ class WaitList:
 
     def close(self) -> None:
         self._unsubscribe()
+        # The function refers to this list. Without the cycle, the list is freed at once.
+        del self._unsubscribe
 
 
 class WaitLists:

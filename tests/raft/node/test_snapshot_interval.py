@@ -84,3 +84,23 @@ async def test_long_log_is_compacted_in_steps(monkeypatch):
         await eventually(lambda: node.snapshotter.taken and not node.snapshotter.retains_extra_entries)
 
     assert dropped == [10, 10, 10, 5]
+
+
+async def test_a_dropped_log_leaves_the_memory_and_a_stopped_follower_still_catches_up():
+    async with Group() as group:
+        leader = await group.leader()
+        stopped = next(each for each in group.nodes if each != leader.id)
+        await group.crash(stopped)
+        for _ in range(20):
+            await leader.propose(b"x")
+
+        leader.request_snapshot(drop_log=True)
+        await eventually(lambda: leader.snapshotter.taken and not leader.core.log.memory_bytes)
+        group.start(stopped)
+        await eventually(lambda: group.nodes[stopped].machine.commands == leader.machine.commands)
+
+        first = leader.core.log.first_index
+        await leader.propose(b"later entries are retained as usual")
+        leader.request_snapshot()
+        await eventually(lambda: leader.snapshotter.taken == 2)
+        assert leader.core.log.first_index == first

@@ -1,1 +1,1 @@
-"""Stops the growth of the data before a node runs out of memory or disk space (see DESIGN.md)."""
+"""Stops the growth of the data before memory or disk space runs out, and returns free memory (see DESIGN.md)."""

@@ -13,6 +13,7 @@ from mufakat_server.services.base.replicated.room import AMPLE, Footprint, Room
 from ..context import NodeContext
 from .disk import DiskPlan, GroupFiles, plan_disk
 from .memory import MemoryGauge, needed_bytes
+from .reclaiming import Reclaimer
 from .rooms import GroupRoom
 
 #: Data grows at most at this rate. A resource is scarce if it could run out within a second.
@@ -41,6 +42,7 @@ class SpaceGuard:
             for group, node in context.nodes.items()
         }
         self._memory = MemoryGauge(0)
+        self._reclaimer = Reclaimer(context.nodes, context.environment.clock_ms)
         self._disk = DiskPlan(0, AMPLE, AMPLE)
         #: The size of all data when the disk was measured.
         self._planned_bytes = 0
@@ -64,6 +66,7 @@ class SpaceGuard:
         context.disk_margin_bytes = self._disk.margin_bytes
         spare_bytes = space.free_bytes - self._disk.margin_bytes
         self._request_snapshots(files, space.free_bytes)
+        self._reclaimer.update({group: each.snapshot_bytes for group, each in files.items()})
         self._check_memory_limit(footprints)
         self._update(footprints)
         if context.on_disk_space is not None:

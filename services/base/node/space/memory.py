@@ -19,8 +19,8 @@ def needed_bytes(data_bytes: int) -> int:
 
 
 class MemoryGauge:
-    """Freed memory seldom returns to the system, but the process reuses it. So the resident memory only tells when
-    the node is full. The gauge remembers how much data it held then, and that much always fits again."""
+    """Some freed memory stays in the process, which reuses it. So the resident memory only tells when the node is
+    full. The gauge remembers how much data it held then, and that much always fits again."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes

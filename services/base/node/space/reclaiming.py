@@ -1,0 +1,79 @@
+"""Returns the memory that a node no longer needs to the system. DESIGN.md explains what would keep it."""
+
+import gc
+import sys
+from collections.abc import Callable, Mapping
+
+from mufakat_server.common.clock import Clock
+from mufakat_server.common.system.memory import release_free_memory
+from mufakat_server.services.base.replicated.replica import Replica
+
+#: The shortest intervals between two releases of free pages, and between two full garbage collections.
+RELEASE_MS, COLLECTION_MS = 10_000, 120_000
+#: Both block the node, so each interval is also this many times as long as the last pause.
+PAUSE_FACTOR = 1_000
+#: This limit applies if the process was frozen during a pause.
+INTERVAL_MS_MAX = 300_000
+#: With more small objects, a full collection could delay the heartbeats. Python's own schedule then applies.
+COLLECTED_OBJECTS_MAX = 2_000_000
+#: A group drops its log after its state has lost this many bytes, and at least half of its size.
+SHRUNK_BYTES_MIN = 16 << 20
+#: The size of a state is sampled at this interval. It has stopped shrinking if it has lost fewer bytes than this.
+SAMPLE_MS, SHRINKING_BYTES_MIN = 30_000, 256 << 10
+
+
+class Chore:
+    """Repeats a blocking function, and limits its share of the time."""
+
+    def __init__(self, work: Callable[[], None], interval_ms: int, clock_ms: Clock) -> None:
+        self._work, self._interval_ms, self._clock_ms = work, interval_ms, clock_ms
+        self._due_ms = clock_ms() + interval_ms
+
+    def run_if_due(self) -> None:
+        if (began_ms := self._clock_ms()) >= self._due_ms:
+            self._work()
+            pause_ms = self._clock_ms() - began_ms
+            self._due_ms = began_ms + min(max(self._interval_ms, PAUSE_FACTOR * pause_ms), INTERVAL_MS_MAX)
+
+
+class Shrinkage:
+    """Follows the size of one group's state."""
+
+    def __init__(self) -> None:
+        #: The largest size since the last large decrease, and since the last sample.
+        self._peak_bytes = self._recent_bytes = 0
+        self._sample_due_ms = 0
+
+    def has_ended(self, size: int, now_ms: int) -> bool:
+        """Takes a measurement. Returns True once after each large decrease."""
+        self._peak_bytes, self._recent_bytes = max(self._peak_bytes, size), max(self._recent_bytes, size)
+        if now_ms < self._sample_due_ms:
+            return False
+        is_shrinking = self._recent_bytes - size >= SHRINKING_BYTES_MIN
+        self._recent_bytes, self._sample_due_ms = size, now_ms + SAMPLE_MS
+        if is_shrinking or self._peak_bytes - size < max(size, SHRUNK_BYTES_MIN):
+            return False
+        self._peak_bytes = size
+        return True
+
+
+class Reclaimer:
+    def __init__(self, nodes: Mapping[str, Replica], clock_ms: Clock) -> None:
+        self._nodes, self._clock_ms = nodes, clock_ms
+        self._shrinkages = {group: Shrinkage() for group in nodes}
+        self._chores = Chore(_collect, COLLECTION_MS, clock_ms), Chore(release_free_memory, RELEASE_MS, clock_ms)
+
+    def update(self, state_bytes: Mapping[str, int]) -> None:
+        """Takes the size of each group's state. Call this every few seconds."""
+        for group, size in state_bytes.items():
+            if self._shrinkages[group].has_ended(size, self._clock_ms()):
+                self._nodes[group].request_snapshot(drop_log=True)
+        # The collector is disabled while a node starts, and in the simulator, whose nodes share one process.
+        if gc.isenabled():
+            for chore in self._chores:
+                chore.run_if_due()
+
+
+def _collect() -> None:
+    if sys.getallocatedblocks() <= COLLECTED_OBJECTS_MAX:
+        gc.collect()

@@ -1,0 +1,59 @@
+"""Tests when a node drops its log, collects garbage and returns free pages."""
+
+import gc
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from mufakat_server.services.base.node.space import reclaiming
+from mufakat_server.services.base.node.space.reclaiming import COLLECTION_MS, SAMPLE_MS, Chore, Reclaimer, Shrinkage
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("sizes_mib", "ends"),
+    [
+        ([0, 200, 90, 20, 0, 0, 0], [5]),
+        ([200, 0, 0, 200, 0, 0], [2, 5]),
+        ([200, 101, 101], []),
+        ([15, 0, 0], []),
+        ([0, 100, 200, 200], []),
+    ],
+)
+def test_only_the_end_of_a_large_decrease_costs_a_snapshot(sizes_mib, ends):
+    shrinkage = Shrinkage()
+
+    assert ends == [step for step, size in enumerate(sizes_mib) if shrinkage.has_ended(size * MIB, step * SAMPLE_MS)]
+
+
+@pytest.mark.parametrize(("pause_ms", "interval_ms"), [(1, 10_000), (50, 50_000), (60_000, 300_000)])
+def test_a_long_pause_delays_the_next_one_but_a_freeze_does_not_end_the_chore(pause_ms, interval_ms):
+    clock, starts = SimpleNamespace(ms=0), []
+
+    def work():
+        starts.append(clock.ms)
+        clock.ms += pause_ms
+
+    chore = Chore(work, 10_000, lambda: clock.ms)
+    while len(starts) < 2:
+        clock.ms += 1_000 - clock.ms % 1_000
+        chore.run_if_due()
+
+    assert starts == [10_000, 10_000 + interval_ms]
+
+
+@pytest.mark.parametrize(("objects_max", "collections"), [(10**9, 1), (10, 0)])
+def test_a_node_with_many_objects_returns_pages_without_a_full_collection(monkeypatch, objects_max, collections):
+    monkeypatch.setattr(reclaiming, "COLLECTED_OBJECTS_MAX", objects_max)
+    monkeypatch.setattr(reclaiming, "gc", collector := Mock(gc))
+    monkeypatch.setattr(reclaiming, "release_free_memory", release := Mock())
+    clock, node = Mock(return_value=0), Mock()
+    reclaimer = Reclaimer({"queue": node}, clock)
+
+    for clock.return_value, size in ((0, 100 * MIB), (SAMPLE_MS, 0), (COLLECTION_MS, 0)):
+        reclaimer.update({"queue": size})
+
+    assert (collector.collect.call_count, release.call_count) == (collections, 2)
+    node.request_snapshot.assert_called_once_with(drop_log=True)
