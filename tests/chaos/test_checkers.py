@@ -92,3 +92,9 @@ def test_usage_may_grow_at_first_follow_the_backlog_and_have_short_peaks(leak_pe
 
     assert levels_off(samples, 0, MEMORY).passed is passed
     assert levels_off(samples[:-1], 0, MEMORY).passed is None
+
+
+def test_the_last_period_ends_with_the_run():
+    samples = [Sample(now, [{MEMORY: 300 + max(0, now - FULL_SECONDS)}], 0, {}) for now in range(0, 4_190, 5)]
+
+    assert levels_off(samples, 0, MEMORY).passed is False

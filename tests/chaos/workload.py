@@ -11,7 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import count, product
+from itertools import count, islice, product
 from typing import Any
 
 import mufakat
@@ -38,6 +38,8 @@ VALUE_BYTES = 8_000
 RECENT_VALUES = 200
 #: Programs also read this number of older values. They exceed the soak test's cache, so some are evicted.
 OLD_VALUES = 12_000
+#: The latest of these fill a quarter of that cache, so they cannot have been evicted.
+KEPT_VALUES = 2_000
 LABELS = {True: "ok", False: "FAILED", None: "skipped"}
 FINDINGS_SHOWN_MAX = 20
 
@@ -280,7 +282,7 @@ class Workload:
     async def _read_old_value(self, client: Any, number: int) -> None:
         was_evicted = number in self._evicted
         value = await client.get(f"value-{number}")
-        if value is None:
+        if value is None and number not in islice(reversed(self._old), KEPT_VALUES):
             self.evicted_reads += 1
             if number not in self._evicted:
                 self._evicted.append(number)

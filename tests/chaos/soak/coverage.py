@@ -14,8 +14,10 @@ PAUSE_SECONDS = 1
 
 
 class Coverage:
-    def __init__(self, nodes: Nodes) -> None:
+    def __init__(self, nodes: Nodes, *, is_full: bool) -> None:
         self._nodes = nodes
+        #: The verdict for an effect that did not occur. A short run, or a single protocol, may miss one.
+        self.if_missing = False if is_full else None
         #: The number of samples with each cause of a sickness, and with each number of sharers.
         self._causes: Counter[str] = Counter()
         self._sharers: Counter[int] = Counter()
@@ -30,13 +32,13 @@ class Coverage:
 
     def sharing(self) -> Verdict:
         """Reads must take both paths: that of a sharer, and that of another node."""
-        share = sum(self._sharers.elements()) / (len(self._nodes.ids) * self._sharers.total())
-        return Verdict(0 < share < 1, f"a node was a sharer of the cache in {share:.0%} of the samples")
+        share = sum(self._sharers.elements()) / (len(self._nodes.ids) * self._sharers.total() or 1)
+        return Verdict(0 < share < 1 or self.if_missing, f"a node was a sharer in {share:.0%} of the samples")
 
     def sicknesses(self, faults: Sequence[Injected]) -> list[Verdict]:
         injected = {each.kind for each in faults}
         return [
-            Verdict(self._causes[cause] > 0, f"{kind}: {self._causes[cause]} samples report {cause}")
+            Verdict(self._causes[cause] > 0 or self.if_missing, f"{kind}: reported in {self._causes[cause]} samples")
             for kind, cause in SICKNESSES.items()
             if kind in injected
         ]

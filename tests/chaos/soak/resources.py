@@ -66,7 +66,8 @@ def levels_off(samples: Sequence[Sample], number: int, resource: str) -> Verdict
     name = f"node{number + 1} {resource}"
     if samples[-1].seconds < FULL_SECONDS:
         return Verdict(None, f"{name}: this check needs a run of {FULL_SECONDS} s")
-    starts = range(WARM_UP_SECONDS, int(samples[-1].seconds) - PERIOD_SECONDS + 1, PERIOD_SECONDS)
+    last_s = int(samples[-1].seconds) - PERIOD_SECONDS
+    starts = [*range(WARM_UP_SECONDS, last_s - PERIOD_SECONDS + 1, PERIOD_SECONDS), last_s]
     periods = [_by_minute(samples, number, resource, start_s) for start_s in starts]
     first, limit = periods[0], GROWTH_SHARES_MAX[resource]
     growths = [median(each[minute] / first[minute] - 1 for minute in each.keys() & first.keys()) for each in periods]
@@ -83,5 +84,5 @@ def _by_minute(samples: Sequence[Sample], number: int, resource: str, start_s: i
     minutes: dict[int, list[float]] = {}
     for each in samples:
         if each.nodes[number] and 0 <= each.seconds - start_s < PERIOD_SECONDS:
-            minutes.setdefault(int(each.seconds - start_s) // 60, []).append(each.nodes[number][resource])
+            minutes.setdefault(int(each.seconds) % PERIOD_SECONDS // 60, []).append(each.nodes[number][resource])
     return {minute: median(values) for minute, values in minutes.items()}

@@ -39,7 +39,7 @@ class Soak:
         self.faults = faults
         self._schedule = schedule(seconds, faults.can_cut, random.Random(seed))
         self.samples: list[Sample] = []
-        self._coverage = Coverage(nodes)
+        self._coverage = Coverage(nodes, is_full=seconds >= resources.FULL_SECONDS and len(addresses) > 1)
 
     def _clock(self) -> float:
         return time.monotonic() - self._began_s
@@ -113,8 +113,9 @@ class Soak:
         answer = await ask(self._nodes, SURVIVOR, "/admin/limits?group=cache")
         used, evicted = answer["groups"]["cache"]["bytes_max"]["used"], self.workload.evicted_reads
         text = f"the cache is {used / CACHE_BYTES:.0%} full, and {evicted:,} reads found a value evicted"
-        is_early = not evicted and self._seconds < resources.WARM_UP_SECONDS
-        return [Verdict(None if is_early else used <= CACHE_BYTES and evicted > 0, text), self._coverage.sharing()]
+        # A value that is missing from a cache with free space was lost.
+        passed = 0.9 * CACHE_BYTES < used <= CACHE_BYTES if evicted else self._coverage.if_missing
+        return [Verdict(used <= CACHE_BYTES and passed, text), self._coverage.sharing()]
 
     def _check_log(self, node_id: str) -> Verdict:
         text = (self._nodes.home / f"{node_id}.log").read_text("utf-8", "replace")
