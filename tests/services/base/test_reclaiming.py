@@ -44,16 +44,19 @@ def test_a_long_pause_delays_the_next_one_but_a_freeze_does_not_end_the_chore(pa
     assert starts == [10_000, 10_000 + interval_ms]
 
 
-@pytest.mark.parametrize(("objects_max", "collections"), [(10**9, 1), (10, 0)])
-def test_a_node_with_many_objects_returns_pages_without_a_full_collection(monkeypatch, objects_max, collections):
+@pytest.mark.parametrize(
+    ("objects_max", "cache_mib", "resident_mib", "calls"),
+    [(10**9, 500, 900, (1, 2)), (10, 500, 900, (0, 2)), (10**9, 500, 2_000, (0, 0)), (10**9, 50, 2_000, (1, 2))],
+)
+def test_a_large_node_omits_the_work_that_would_block_it(monkeypatch, objects_max, cache_mib, resident_mib, calls):
     monkeypatch.setattr(reclaiming, "COLLECTED_OBJECTS_MAX", objects_max)
     monkeypatch.setattr(reclaiming, "gc", collector := Mock(gc))
     monkeypatch.setattr(reclaiming, "release_free_memory", release := Mock())
     clock, node = Mock(return_value=0), Mock()
-    reclaimer = Reclaimer({"queue": node}, clock)
+    reclaimer = Reclaimer({"queue": node, "cache": node}, clock)
 
     for clock.return_value, size in ((0, 100 * MIB), (SAMPLE_MS, 0), (COLLECTION_MS, 0)):
-        reclaimer.update({"queue": size})
+        reclaimer.update({"queue": size, "cache": cache_mib * MIB}, resident_mib * MIB)
 
-    assert (collector.collect.call_count, release.call_count) == (collections, 2)
+    assert (collector.collect.call_count, release.call_count) == calls
     node.request_snapshot.assert_called_once_with(drop_log=True)

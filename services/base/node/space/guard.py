@@ -66,7 +66,8 @@ class SpaceGuard:
         context.disk_margin_bytes = self._disk.margin_bytes
         spare_bytes = space.free_bytes - self._disk.margin_bytes
         self._request_snapshots(files, space.free_bytes)
-        self._reclaimer.update({group: each.snapshot_bytes for group, each in files.items()})
+        sizes = {group: each.snapshot_bytes for group, each in files.items()}
+        self._reclaimer.update(sizes, context.environment.resident_bytes())
         self._check_memory_limit(footprints)
         self._update(footprints)
         if context.on_disk_space is not None:

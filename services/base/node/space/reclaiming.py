@@ -14,8 +14,10 @@ RELEASE_MS, COLLECTION_MS = 10_000, 120_000
 PAUSE_FACTOR = 1_000
 #: This limit applies if the process was frozen during a pause.
 INTERVAL_MS_MAX = 300_000
+#: A release takes time for each gap between the data. So a large process waits until little data is left.
+LARGE_PROCESS_BYTES, LITTLE_DATA_BYTES = 1 << 30, 128 << 20
 #: With more small objects, a full collection could delay the heartbeats. Python's own schedule then applies.
-COLLECTED_OBJECTS_MAX = 2_000_000
+COLLECTED_OBJECTS_MAX = 3_000_000
 #: A group drops its log after its state has lost this many bytes, and at least half of its size.
 SHRUNK_BYTES_MIN = 16 << 20
 #: The size of a state is sampled at this interval. It has stopped shrinking if it has lost fewer bytes than this.
@@ -63,13 +65,14 @@ class Reclaimer:
         self._shrinkages = {group: Shrinkage() for group in nodes}
         self._chores = Chore(_collect, COLLECTION_MS, clock_ms), Chore(release_free_memory, RELEASE_MS, clock_ms)
 
-    def update(self, state_bytes: Mapping[str, int]) -> None:
-        """Takes the size of each group's state. Call this every few seconds."""
+    def update(self, state_bytes: Mapping[str, int], resident_bytes: int) -> None:
+        """Takes the size of each group's state, and that of the process. Call this every few seconds."""
         for group, size in state_bytes.items():
             if self._shrinkages[group].has_ended(size, self._clock_ms()):
                 self._nodes[group].request_snapshot(drop_log=True)
+        is_quick = resident_bytes <= LARGE_PROCESS_BYTES or sum(state_bytes.values()) <= LITTLE_DATA_BYTES
         # The collector is disabled while a node starts, and in the simulator, whose nodes share one process.
-        if gc.isenabled():
+        if is_quick and gc.isenabled():
             for chore in self._chores:
                 chore.run_if_due()
 
