@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.released.data.logs import versions_10_to_14
+from tests.released.data.logs import versions_10_to_14, versions_15_and_16
 from tests.released.data.logs.cache import CacheWorkload
 from tests.released.data.logs.key_archive import archived_keys
 from tests.released.data.logs.lock import LockWorkload
@@ -108,6 +108,9 @@ class Recorder:
 
     def add_script_of_version_14(self) -> None:
         self._add_steps(versions_10_to_14.script(self._group, self._workload))
+
+    def add_script_of_version_16(self) -> None:
+        self._add_steps(versions_15_and_16.script(self._group, self._workload))
 
     def _add_steps(self, steps: Iterable[Step]) -> None:
         """Appends a script that chooses its own snapshots and idempotency keys. Every entry gets a digest."""
@@ -208,6 +211,11 @@ def record(group: str, seed: int = 0) -> Recording:
         fourteenth.raise_version(14)
         fourteenth.add_script_of_version_14()
         logs.append(fourteenth.log)
+    if known >= 16:
+        sixteenth = Recorder(group, "version 16", seed=seed)
+        sixteenth.raise_version(16)
+        sixteenth.add_script_of_version_16()
+        logs.append(sixteenth.log)
     return Recording(known, {op: list(kind.__struct_fields__) for op, kind in rising.commands.items()}, logs)
 
 

@@ -10,8 +10,7 @@ from msgspec import msgpack
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated.envelope import BATCH_OP, encode_command, fingerprint, unpack_command
-from mufakat_server.services.base.replicated.limits import SetLimits
-from mufakat_server.services.base.replicated.machine import ReplicatedMachine
+from mufakat_server.services.base.replicated.machine import COMMON_COMMANDS, ReplicatedMachine
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion
 from mufakat_server.services.operations.catalogue import SERVICES
 from tests.released import NEWEST, since
@@ -188,7 +187,7 @@ def test_replicas_agree_after_an_upgrade_to_the_current_version(release: str, gr
 @each_release
 def test_commands_are_encoded_and_fingerprinted_as_in_the_release(release: str, group: str) -> None:
     """Old nodes must be able to read new entries, and a retry after an upgrade must find its stored response."""
-    kinds = {kind.OP: kind for kind in (*SERVICES[group].machine().command_types(), SetLimits, RaiseVersion)}
+    kinds = {kind.OP: kind for kind in (*SERVICES[group].machine().command_types(), *COMMON_COMMANDS)}
     fields = recording_of(release, group).fields
 
     assert fields == {op: list(kinds[op].__struct_fields__[: len(names)]) for op, names in fields.items()}
