@@ -309,4 +309,4 @@ def test_the_commands_of_each_release_are_described_with_their_group(name):
 
     titles = {described(data).removeprefix("batch: ").split()[0] for data in recorded_commands(name)}
 
-    assert {title.partition(".")[0] for title in titles} - {"log", "admin", "redis"} == {group}
+    assert {title.partition(".")[0] for title in titles} - {"log", "admin", "node", "redis"} == {group}
