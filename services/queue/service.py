@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Collection, Iterable
 
 from mufakat_server.common.telemetry.metrics import Sample
+from mufakat_server.common.timers import Chore
 from mufakat_server.raft.hooks import ServiceHooks
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.replicated.replica import Replica
@@ -13,7 +14,7 @@ from .local.consuming import UndeliveredMessages, store_of
 from .local.dates import report_dates
 from .local.disk_guard import DiskGuard
 from .local.history import QueueHistory
-from .local.loading import PayloadLoader
+from .local.loading import FORGET_MS, PayloadLoader
 from .local.metrics import Deliveries, fullness, measure
 from .local.sending import LargestQueues
 from .local.subscribing import AbandonedDeliveries
@@ -38,7 +39,8 @@ def attach(context: NodeContext, node: Replica[QueueMachine]) -> ServiceHooks:
     abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
     deliveries = context.parts[Deliveries] = Deliveries()
-    context.parts[PayloadLoader] = PayloadLoader(node, context.background)
+    loader = context.parts[PayloadLoader] = PayloadLoader(node, context.background)
+    node.on_pulse(Chore(loader.forget_removed, FORGET_MS, context.environment.clock_ms).run_if_due)
     context.parts[LargestQueues] = LargestQueues(context, node)
     guard = context.parts[DiskGuard] = DiskGuard(context, node)
     context.on_disk_space = guard.on_space

@@ -13,7 +13,7 @@ from mufakat_server.common.hosts import is_neighbour
 from mufakat_server.common.net.client_limits import Limits, Progress, check_rate, counted_address
 from mufakat_server.common.net.listener import CHECK_SECONDS
 from mufakat_server.common.telemetry.logs import SparseLog, get_logger
-from mufakat_server.common.timers import aligned
+from mufakat_server.common.timers import Chore, aligned
 from mufakat_server.services.base.api.errors import refused
 from mufakat_server.services.base.node.context import NodeContext
 from mufakat_server.services.base.node.slow_commands import SlowCommands
@@ -28,6 +28,7 @@ from .client_state.watches import Watches
 from .commands.server.client_tracking import forget
 from .connection.abandoned_commands import AbandonedCommandDetector
 from .connection.connection import RedisConnection
+from .connection.local_hits import KNOWN_READS_MS, known_reads
 from .connection.memory_budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from .failover.sentinel import AGREED_NAME, Sentinel, run_id
 from .monitoring.command_metrics import CommandCounts
@@ -91,6 +92,8 @@ class RedisListener:
         self._monitors = Monitors()
         detector = context.parts[AbandonedCommandDetector] = AbandonedCommandDetector()
         context.nodes[GROUP].on_pulse(detector.tick)
+        forgetting = Chore(known_reads.clear, KNOWN_READS_MS, context.environment.clock_ms)
+        context.nodes[GROUP].on_pulse(forgetting.run_if_due)
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}

@@ -27,6 +27,8 @@ AHEAD_MAX = 256
 AHEAD_BYTES_MAX = 1 << 20
 #: Maximum length of the payloads that were read ahead, for all queues. The oldest are dropped first.
 CACHE_BYTES_MAX = 16 << 20
+#: The interval of `forget_removed`.
+FORGET_MS = 30_000
 #: The queues of this many reads count as having consumers at the moment.
 RECENT_READS = 256
 
@@ -100,6 +102,12 @@ class PayloadLoader:
         for key, payload in found.items():
             stored[key]["payload"] = payload
         return [key for key in stored if key not in found]
+
+    def forget_removed(self) -> None:
+        """Drops the payloads that were read ahead, but whose messages were purged or consumed at other nodes."""
+        if self._node.machine.has_state:
+            for key in self._cache.keys() - self._node.machine.inner.store.messages.existing(self._cache):
+                self._uncache(key)
 
     def _uncached(self, name: str, count: int, bytes_max: int) -> list[Listed]:
         """Returns the payloads that must be read for the next ready messages, up to `count` and `bytes_max`."""

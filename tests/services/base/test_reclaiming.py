@@ -6,8 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from mufakat_server.common.timers import Chore
 from mufakat_server.services.base.node.space import reclaiming
-from mufakat_server.services.base.node.space.reclaiming import COLLECTION_MS, SAMPLE_MS, Chore, Reclaimer, Shrinkage
+from mufakat_server.services.base.node.space.reclaiming import COLLECTION_MS, SAMPLE_MS, Reclaimer, Shrinkage
 
 MIB = 1 << 20
 

@@ -313,6 +313,19 @@ def test_the_checks_of_pops_from_many_queues_do_not_evict_each_other():
         assert sum(len(each.args[1]) for each in read.call_args_list) < 4 * rounds * len(queues)
 
 
+def test_payloads_that_were_read_ahead_stay_only_while_their_messages_exist():
+    with backlog_of(200, nodes=1) as backlog:
+        loader = backlog.world.nodes["n1"].context.parts[PayloadLoader]
+        backlog.ask("/queue/deq", {"queue": "q", "visibility": 600})
+        backlog.world.sleep(loading.FORGET_MS / 1000 + 1)
+        assert loader._cache
+
+        backlog.ask("/queue/purge", {"queue": "q"})
+        backlog.world.sleep(loading.FORGET_MS / 1000 + 1)
+
+        assert (loader._cache, loader._cache_bytes) == ({}, 0)
+
+
 def test_the_retry_of_a_pop_succeeds_although_a_later_payload_is_lost():
     with backlog_of(200, nodes=1) as backlog:
         backlog.damage("n1", POPS_AHEAD + 1)

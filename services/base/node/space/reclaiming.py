@@ -2,18 +2,15 @@
 
 import gc
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from mufakat_server.common.clock import Clock
 from mufakat_server.common.system.memory import release_free_memory
+from mufakat_server.common.timers import Chore
 from mufakat_server.services.base.replicated.replica import Replica
 
 #: The shortest intervals between two releases of free pages, and between two full garbage collections.
 RELEASE_MS, COLLECTION_MS = 10_000, 120_000
-#: Both block the node, so each interval is also this many times as long as the last pause.
-PAUSE_FACTOR = 1_000
-#: This limit applies if the process was frozen during a pause.
-INTERVAL_MS_MAX = 300_000
 #: A release takes time for each gap between the data. So a large process waits until little data is left.
 LARGE_PROCESS_BYTES, LITTLE_DATA_BYTES = 1 << 30, 128 << 20
 #: With more small objects, a full collection could delay the heartbeats. Python's own schedule then applies.
@@ -22,20 +19,6 @@ COLLECTED_OBJECTS_MAX = 3_000_000
 SHRUNK_BYTES_MIN = 16 << 20
 #: The size of a state is sampled at this interval. It has stopped shrinking if it has lost fewer bytes than this.
 SAMPLE_MS, SHRINKING_BYTES_MIN = 30_000, 256 << 10
-
-
-class Chore:
-    """Repeats a blocking function, and limits its share of the time."""
-
-    def __init__(self, work: Callable[[], None], interval_ms: int, clock_ms: Clock) -> None:
-        self._work, self._interval_ms, self._clock_ms = work, interval_ms, clock_ms
-        self._due_ms = clock_ms() + interval_ms
-
-    def run_if_due(self) -> None:
-        if (began_ms := self._clock_ms()) >= self._due_ms:
-            self._work()
-            pause_ms = self._clock_ms() - began_ms
-            self._due_ms = began_ms + min(max(self._interval_ms, PAUSE_FACTOR * pause_ms), INTERVAL_MS_MAX)
 
 
 class Shrinkage:

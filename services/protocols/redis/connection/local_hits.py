@@ -24,6 +24,8 @@ from .turn import Turn
 KEY_BYTES_MAX = 16 << 10
 #: Most reads repeat. These limit the number and the encoded size of the reads that are kept in parsed form.
 KNOWN_READS_MAX, KNOWN_READ_BYTES_MAX = 16_384, 200
+#: They are forgotten at this interval, because reads that never repeat would slowly fill the limit.
+KNOWN_READS_MS = 120_000
 #: This much work of a hit counts as a further command, so that a pipeline of costly hits yields sooner.
 STEPS_PER_COMMAND = 100
 
