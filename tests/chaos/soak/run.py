@@ -17,6 +17,7 @@ from tests.chaos.soak.resources import DISK, FILES, MEMORY, Sample
 from tests.chaos.soak.schedule import SURVIVOR, schedule
 from tests.chaos.workload import Workload
 
+GROUPS = ("lock", "queue", "cache")
 SAMPLE_SECONDS = 5
 #: Every operation must succeed at least once in this time.
 STALL_SECONDS_MAX = 30
@@ -26,6 +27,9 @@ DRAIN_SECONDS_MAX = 120
 ALIKE_SECONDS_MAX = 60
 #: The programs fill a cache of this size within three minutes.
 CACHE_BYTES = 64 << 20
+#: Older idempotency keys move to the archive. The default table never fills, so its size would follow the
+#: speed of the host.
+RECENT_KEYS = 15_000
 
 
 class Soak:
@@ -46,6 +50,9 @@ class Soak:
 
     async def run(self) -> list[Verdict]:
         assert await ask(self._nodes, 0, "/admin/limits", {"group": "cache", "limits": {"bytes_max": CACHE_BYTES}})
+        for group in GROUPS:
+            body = {"group": group, "limits": {"idempotency_keys_max": RECENT_KEYS}}
+            assert await ask(self._nodes, 0, "/admin/limits", body)
         urls = ["http://{}:{}".format(*each) for each in self._nodes.addresses]
         async with mufakat.connect(urls, timeout=30) as client, asyncio.TaskGroup() as tasks:
             key = tasks.create_task(self._repeat_key(client.queue("keyed")))
@@ -56,7 +63,7 @@ class Soak:
         return [
             *queues,
             key.result(),
-            *[await self._compare(group) for group in ("lock", "queue", "cache")],
+            *[await self._compare(group) for group in GROUPS],
             *await self._check_cache(),
             *self._coverage.sicknesses(self.faults.done),
             *(self._check_log(node_id) for node_id in self._nodes.ids),
