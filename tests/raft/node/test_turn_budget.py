@@ -80,6 +80,9 @@ class Alone(Driver):
     def may_serve_locally(self) -> bool:
         return False
 
+    def removal_unknown_ms(self) -> int:
+        return 2_000
+
     def applied_index(self) -> int:
         return self.applier.applied_index
 
