@@ -27,6 +27,7 @@ def measure(figures: Figures, mib: int | None) -> None:
         run(drain(nodes.addresses, received, lambda: is_backlog_empty(nodes)))
         figures.at_most("missing messages", [received.missing], 0)
         for minute in range(1, IDLE_MINUTES + 1):
+            # The target applies at a fixed time after the drain, so there is no state to wait for.
             time.sleep(60)
             last = anonymous_mib(nodes.processes)
             figures.note(f"{minute} min after the drain", listed(last, "MiB"))

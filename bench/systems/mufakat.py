@@ -156,7 +156,7 @@ def snapshot_index(address: Address, work: str) -> int:
 
 def free_addresses(nodes: int) -> tuple[Address, ...]:
     """Returns unused addresses, so that a node of another cluster is not mistaken for a node of this cluster."""
-    # Two programs that search at the same time must not find the same ports.
+    # With a random order, two programs that search at the same time seldom find the same ports.
     for first in random.sample(range(*_PORTS), len(range(*_PORTS))):
         ports = range(first, first + nodes)
         if all(is_port_free("127.0.0.1", port + shift) for port in ports for shift in (0, PEER_PORT_OFFSET)):

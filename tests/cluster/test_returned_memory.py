@@ -5,13 +5,12 @@ import platform
 
 import pytest
 
+from bench.backlog.drained import MESSAGES, SMALL_BYTES
 from bench.backlog.probes import anonymous_mib
 from bench.backlog.traffic import Received, drain, fill
 from tests.cluster.tools import free_node_port, start_node, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
-
-MESSAGES, SMALL_BYTES = 500_000, 100
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc returns pages from the middle of its heap")

@@ -121,8 +121,8 @@ class Soak:
         used, evicted = answer["groups"]["cache"]["bytes_max"]["used"], self.workload.evicted_reads
         text = f"the cache is {used / CACHE_BYTES:.0%} full, and {evicted:,} reads found a value evicted"
         # A value that is missing from a cache with free space was lost.
-        passed = 0.9 * CACHE_BYTES < used <= CACHE_BYTES if evicted else self._coverage.if_missing
-        return [Verdict(used <= CACHE_BYTES and passed, text), self._coverage.sharing()]
+        is_full = used > 0.9 * CACHE_BYTES if evicted else self._coverage.if_missing
+        return [Verdict(used <= CACHE_BYTES and is_full, text), self._coverage.sharing()]
 
     def _check_log(self, node_id: str) -> Verdict:
         text = (self._nodes.home / f"{node_id}.log").read_text("utf-8", "replace")
