@@ -7,7 +7,7 @@ from .clock import Clock
 
 #: The event loop rounds its times, so a timer may fire this much too early. It must not fire again at once.
 EARLY_SECONDS_MAX = 0.002
-#: The interval of a chore is at least this many times as long as its last run.
+#: By default, the interval of a chore is at least this many times as long as its last run.
 PAUSE_FACTOR = 1_000
 #: This limit applies if the process was frozen during that run.
 INTERVAL_MS_MAX = 300_000
@@ -24,10 +24,11 @@ class Chore:
 
     def __init__(self, work: Callable[[], None], interval_ms: int, clock_ms: Clock) -> None:
         self._work, self._interval_ms, self._clock_ms = work, interval_ms, clock_ms
-        self._due_ms = clock_ms() + interval_ms
+        #: The start and the duration of the last run.
+        self._began_ms, self._pause_ms = clock_ms(), 0
 
-    def run_if_due(self) -> None:
-        if (began_ms := self._clock_ms()) >= self._due_ms:
+    def run_if_due(self, pause_factor: int = PAUSE_FACTOR) -> None:
+        now_ms = self._clock_ms()
+        if now_ms - self._began_ms >= min(max(self._interval_ms, pause_factor * self._pause_ms), INTERVAL_MS_MAX):
             self._work()
-            pause_ms = self._clock_ms() - began_ms
-            self._due_ms = began_ms + min(max(self._interval_ms, PAUSE_FACTOR * pause_ms), INTERVAL_MS_MAX)
+            self._began_ms, self._pause_ms = now_ms, self._clock_ms() - now_ms

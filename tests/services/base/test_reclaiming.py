@@ -13,6 +13,10 @@ from mufakat_server.services.base.node.space.reclaiming import COLLECTION_MS, SA
 MIB = 1 << 20
 
 
+def node_with_log():
+    return Mock(status=Mock(return_value=SimpleNamespace(log_memory_bytes=0)))
+
+
 @pytest.mark.parametrize(
     ("sizes_mib", "ends"),
     [
@@ -53,7 +57,7 @@ def test_a_large_node_omits_the_work_that_would_block_it(monkeypatch, objects_ma
     monkeypatch.setattr(reclaiming, "COLLECTED_OBJECTS_MAX", objects_max)
     monkeypatch.setattr(reclaiming, "gc", collector := Mock(gc))
     monkeypatch.setattr(reclaiming, "release_free_memory", release := Mock())
-    clock, node = Mock(return_value=0), Mock()
+    clock, node = Mock(return_value=0), node_with_log()
     reclaimer = Reclaimer({"queue": node, "cache": node}, clock)
 
     for clock.return_value, size in ((0, 100 * MIB), (SAMPLE_MS, 0), (COLLECTION_MS, 0)):
@@ -61,3 +65,33 @@ def test_a_large_node_omits_the_work_that_would_block_it(monkeypatch, objects_ma
 
     assert (collector.collect.call_count, release.call_count) == calls
     node.request_snapshot.assert_called_once_with(drop_log=True)
+
+
+@pytest.mark.parametrize(
+    ("states_mib", "logs_mib", "pause_ms", "seconds"),
+    [
+        pytest.param([100], [40], 50, [10, 60], id="nothing is freed"),
+        pytest.param([100], [40, 40, 40, 30], 50, [10, 60], id="little is freed"),
+        pytest.param([100], [40, 40, 40, 2], 50, [10, 20, 70], id="a snapshot"),
+        pytest.param([100, 100, 100, 90, 80], [0], 50, [10, 20, 70], id="a drain"),
+        pytest.param([100], [40, 40, 40, 2], 300, [10, 40], id="a snapshot in a fragmented heap"),
+    ],
+)
+def test_freed_memory_returns_soon_even_after_a_slow_release(monkeypatch, states_mib, logs_mib, pause_ms, seconds):
+    """The sizes are measured every five seconds, and the last ones stay."""
+    clock, node, starts = Mock(return_value=0), node_with_log(), []
+
+    def release():
+        starts.append(clock() // 1000)
+        clock.return_value += pause_ms
+
+    monkeypatch.setattr(reclaiming, "gc", Mock(gc))
+    monkeypatch.setattr(reclaiming, "release_free_memory", release)
+    reclaimer = Reclaimer({"cache": node}, clock)
+
+    for step in range(15):
+        clock.return_value = step * 5_000
+        node.status().log_memory_bytes = logs_mib[: step + 1][-1] * MIB
+        reclaimer.update({"cache": states_mib[: step + 1][-1] * MIB}, 300 * MIB)
+
+    assert starts == seconds

@@ -6,11 +6,13 @@ from collections.abc import Mapping
 
 from mufakat_server.common.clock import Clock
 from mufakat_server.common.system.memory import release_free_memory
-from mufakat_server.common.timers import Chore
+from mufakat_server.common.timers import PAUSE_FACTOR, Chore
 from mufakat_server.services.base.replicated.replica import Replica
 
 #: The shortest intervals between two releases of free pages, and between two full garbage collections.
 RELEASE_MS, COLLECTION_MS = 10_000, 120_000
+#: A release is *useful* once the states and the logs have lost this many bytes. It may then take 1% of the time.
+FREED_BYTES_MIN, USEFUL_PAUSE_FACTOR = 16 << 20, 100
 #: A release takes time for each gap between the data. So a large process waits until little data is left.
 LARGE_PROCESS_BYTES, LITTLE_DATA_BYTES = 1 << 30, 128 << 20
 #: With more small objects, a full collection could delay the heartbeats. Python's own schedule then applies.
@@ -46,18 +48,29 @@ class Reclaimer:
     def __init__(self, nodes: Mapping[str, Replica], clock_ms: Clock) -> None:
         self._nodes, self._clock_ms = nodes, clock_ms
         self._shrinkages = {group: Shrinkage() for group in nodes}
-        self._chores = Chore(_collect, COLLECTION_MS, clock_ms), Chore(release_free_memory, RELEASE_MS, clock_ms)
+        self._collection = Chore(_collect, COLLECTION_MS, clock_ms)
+        self._release = Chore(self._release_pages, RELEASE_MS, clock_ms)
+        #: The size of the states and the logs in memory, and its maximum since the last release.
+        self._used_bytes = self._peak_bytes = 0
 
     def update(self, state_bytes: Mapping[str, int], resident_bytes: int) -> None:
         """Takes the size of each group's state, and that of the process. Call this every few seconds."""
         for group, size in state_bytes.items():
             if self._shrinkages[group].has_ended(size, self._clock_ms()):
                 self._nodes[group].request_snapshot(drop_log=True)
-        is_quick = resident_bytes <= LARGE_PROCESS_BYTES or sum(state_bytes.values()) <= LITTLE_DATA_BYTES
+        data_bytes = sum(state_bytes.values())
+        self._used_bytes = data_bytes + sum([node.status().log_memory_bytes for node in self._nodes.values()])
+        self._peak_bytes = max(self._peak_bytes, self._used_bytes)
+        is_quick = resident_bytes <= LARGE_PROCESS_BYTES or data_bytes <= LITTLE_DATA_BYTES
         # The collector is disabled while a node starts, and in the simulator, whose nodes share one process.
         if is_quick and gc.isenabled():
-            for chore in self._chores:
-                chore.run_if_due()
+            self._collection.run_if_due()
+            is_useful = self._peak_bytes - self._used_bytes >= FREED_BYTES_MIN
+            self._release.run_if_due(USEFUL_PAUSE_FACTOR if is_useful else PAUSE_FACTOR)
+
+    def _release_pages(self) -> None:
+        release_free_memory()
+        self._peak_bytes = self._used_bytes
 
 
 def _collect() -> None:
