@@ -276,6 +276,8 @@ async def test_subscribers_get_all_messages_of_a_script(redis, other, count, siz
     subscribers = [await subscribed(redis, "node2", "PSUBSCRIBE", "n*") for _ in range(3)]
     payloads = [b"%06d" % number + bytes(size - 6) for number in range(count)]
     script = "for n = 0, ARGV[1] - 1 do redis.call('publish', 'news', string.format('%06d', n) .. ARGV[2]) end"
+    # All nodes share one thread, and need several seconds of CPU time. A busy host multiplies that.
+    other.timeout_seconds = 120
 
     assert await other("EVAL", script, 0, count, bytes(size - 6)) is None
 
