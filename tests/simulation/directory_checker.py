@@ -51,8 +51,9 @@ class DirectoryChecker:
             return
         store, index, node = machine.inner.store, context.index, self._world.loop.process.name
         if index not in self._expected:
-            self._follow_sharers(store.sharers.nodes)
+            # An entry evicts and expires lines before its command changes the sharers.
             self._follow_lines(context)
+            self._follow_sharers(store.sharers.nodes)
             states = Counter(each for holders in self.holders.values() for each in holders.items())
             self._expected[index] = self.sharers, states
         sharers, states = self._expected[index]
