@@ -58,13 +58,15 @@ def opened(folder: Path, wall_us: int | None = None) -> World:
     return world
 
 
-def asked(world: World, path: str, body: Any = None, idempotency_key: str = "", **query: Any) -> dict[str, Any]:
+def asked(
+    world: World, path: str, body: Any = None, idempotency_key: str = "", *, node: str = "n2", **query: Any
+) -> dict[str, Any]:
     async def ask() -> dict[str, Any]:
         headers = {"Idempotency-Key": idempotency_key} if idempotency_key else {}
         method = "GET" if body is None else "POST"
         async with (
             aiohttp.ClientSession(headers=headers) as session,
-            session.request(method, world.url("n2") + path, json=body, params=query) as response,
+            session.request(method, world.url(node) + path, json=body, params=query) as response,
         ):
             return dict(await response.json())
 

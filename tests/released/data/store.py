@@ -81,6 +81,8 @@ def running_nodes(checkout: Path, folder: Path, snapshot_entries: str) -> Iterat
                 node_id=id,
                 data_dir=folder / id,
                 snapshot_entries=snapshot_entries,
+                # The reads before the kill make a node a sharer, which log version 15 added.
+                cache_sharing_reads_min=1,
                 redis_port=REDIS_PORT + number,
                 listen_host="127.0.0.1",
             )
@@ -265,6 +267,7 @@ def store(path: Path, release: str, checkout: Path, snapshot_entries: str) -> No
                 (folder / f"{group}.backup").write_bytes(ask("n1", "/admin/backup", group=group)[1])
             held = picture(looked)
             held["redis"] = list(zip(READS, asyncio.run(ask_redis(READS)), strict=True))
+            assert looked("/cache/lines", limit=1)["sharers"]
         state = {"release": release, "wall_us": time.time_ns() // 1000, "keyed": filling.keyed, **held}
         (folder / STATE).write_text(json.dumps(state, indent=1), encoding="utf-8")
         data = io.BytesIO()

@@ -15,9 +15,9 @@ from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.simulation.world import World, open_world
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import load_backup, write_group
-from tests.released import NEWEST
+from tests.released import NEWEST, since
 from tests.released.data.opening import ROOT, asked, opened, redis_replies, unpacked, versions
-from tests.released.data.store import GROUPS, NODES, picture
+from tests.released.data.store import GROUPS, NODES, VARIANTS, picture
 from tests.tiers import long_unless
 
 STORED = sorted(ROOT.glob("*.tar.xz"))
@@ -115,3 +115,18 @@ def test_lock_waiters_are_still_in_the_wait_list(stored: Folder) -> None:
         owners = dict.fromkeys(each["owner"] for each in then["waiters"])
         assert [each["owner"] for each in now["waiters"]] == list(owners)
         assert [each["token"] for each in now["holders"]] == [each["token"] for each in then["holders"]]
+
+
+@pytest.mark.parametrize("name", [f"{release}-{variant}" for release in since("f60284f9") for variant in VARIANTS])
+def test_stored_sharer_reads_new_values_and_then_leaves(name: str, tmp_path: Path) -> None:
+    state = unpacked(ROOT / f"{name}.tar.xz", tmp_path)
+    machine = load_disk(read_directory(tmp_path / "n1" / "cache"), "cache").machine
+    assert "n1" in machine.inner.store.sharers.nodes
+
+    with open_world(opened(tmp_path, state["wall_us"])) as world:
+        assert asked(world, "/cache/put", {"key": "k2", "val": "new"})["ok"]
+
+        assert asked(world, "/cache/read", key="k2", node="n1")["value"]["value"] == "new"
+        replicas = [node.context.nodes["cache"] for node in world.nodes.values() if node.context]
+        world.until(lambda: not any(each.machine.inner.store.sharers.nodes for each in replicas), 10, "nobody shares")
+        assert world.failures == []

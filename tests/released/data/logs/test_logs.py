@@ -27,6 +27,8 @@ LOGS = [
     ("8ce8e026", "rising"), ("8ce8e026", "scripted"), ("8ce8e026", "earliest"), ("8ce8e026", "version 9"),
     ("8ea5b5b5", "rising"), ("8ea5b5b5", "scripted"), ("8ea5b5b5", "earliest"), ("8ea5b5b5", "version 9"),
     ("8ea5b5b5", "version 14"),
+    ("f60284f9", "rising"), ("f60284f9", "scripted"), ("f60284f9", "earliest"), ("f60284f9", "version 9"),
+    ("f60284f9", "version 14"), ("f60284f9", "version 16"),
 ]  # fmt: skip
 #: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
@@ -43,6 +45,7 @@ OUTCOMES = {
     ("b5d9ecf4", "lock"): {"drop_waiters more"},
     ("8ce8e026", "lock"): {"set_limits idempotency_key_reused"},
     ("8ea5b5b5", "lock"): {"acquire outdated_key"},
+    ("f60284f9", "lock"): {"set_room ok", "acquire_many quota"},
     ("a6f0564", "queue"): {
         "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
         "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
@@ -61,6 +64,7 @@ OUTCOMES = {
         "start_sweep changed", "start_sweep moved", "start_sweep deleted", "continue_sweep ok",
     },
     ("8ea5b5b5", "queue"): {"cancel outdated_key", "extend message_cancelled", "report_disk ok"},
+    ("f60284f9", "queue"): {"set_room ok"},
     ("a6f0564", "cache"): {
         "put version_mismatch", "put lease_lost", "put replayed", "mput ok", "fill hit", "fill lease", "fill filling",
         "fill replayed", "fill quota", "incr not_an_integer", "incr out_of_range", "invalidate invalidated",
@@ -74,6 +78,7 @@ OUTCOMES = {
         "joined replayed", "clocks ok", "eviction policy", "key_events ok",
     },
     ("8ea5b5b5", "cache"): {"delete outdated_key", "renew_leases ok", "renew_leases replayed"},
+    ("f60284f9", "cache"): {"set_room ok", "sharing ok", "used ok"},
 }  # fmt: skip
 
 each_group = pytest.mark.parametrize("group", SERVICES)

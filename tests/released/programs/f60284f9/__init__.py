@@ -1,4 +1,4 @@
-"""Programs that use the features added after `8ea5b5b5`."""
+"""Programs written against 0.3.0. They use the features that this release added."""
 
 #: The programs that need a real cluster share one cluster and run in this order.
 PROGRAMS = ("nodes", "simulation", "redis_protocol", "settings", "operator")
