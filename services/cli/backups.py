@@ -18,17 +18,16 @@ from mufakat_server.services.tools.launcher.commands.up_and_down import Launcher
 from mufakat_server.services.tools.launcher.errors import UsageError
 from mufakat_server.services.tools.launcher.home import Home
 from mufakat_server.services.tools.launcher.printing import echo
-from mufakat_server.services.tools.launcher.recovery.backup_files import describe_backup
+from mufakat_server.services.tools.launcher.recovery.backup_files import delete_partial, describe_backup
 from mufakat_server.services.tools.launcher.recovery.backup_folder import (
+    NAME_PATTERN,
     check_newest,
     dated_name,
     delete_older,
-    delete_partial,
 )
 from mufakat_server.services.tools.launcher.recovery.backup_input import STANDARD_STREAM, readable
 from mufakat_server.services.tools.launcher.recovery.backup_output import standard_output
 from mufakat_server.services.tools.launcher.recovery.backups import CAVEAT, back_up_disk, take_backup
-from mufakat_server.services.tools.launcher.recovery.sending import restore_running
 from mufakat_server.services.tools.launcher.resolver import remote_of
 from mufakat_server.services.tools.launcher.topology import TOPOLOGIES
 
@@ -97,7 +96,7 @@ def _target(file: str, keep: int | None) -> Iterator[Path | BinaryIO]:
         with standard_output() as output:
             yield output
     elif keep:
-        delete_partial(Path(file))
+        delete_partial(Path(file), NAME_PATTERN)
         newest = Path(file) / dated_name()
         yield newest
         delete_older(newest, keep)
@@ -167,7 +166,7 @@ def verify_command(file: str) -> None:
 )
 @click.option("--cluster", default="", help="The nodes of the group: node1=host:port,...")
 @click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
-@click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove its unfinished group.")
+@click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove the data that it wrote.")
 def restore_command(
     file: str | None, group: str, address: str, env_file: Path | None, timeout_seconds: float | None,
     topology: str | None, data_dir: Path | None, cluster: str, life: str, *, is_data_allowed: bool, abandon: bool,
@@ -189,6 +188,7 @@ def restore_command(
         restore_node,
         verified,
     )
+    from mufakat_server.services.tools.launcher.recovery.sending import restore_running
 
     if abandon:
         if file or data_dir or cluster or life or group or address or env_file:

@@ -2,12 +2,10 @@
 
 import asyncio
 import ssl
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import compress
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -21,6 +19,7 @@ from mufakat_server.services.tools.launcher.access import Access
 from mufakat_server.services.tools.launcher.errors import ClusterError, NoCluster, UsageError
 from mufakat_server.services.tools.launcher.node_client import NodeClient
 from mufakat_server.services.tools.launcher.recovery.backups import download_backup
+from mufakat_server.services.tools.launcher.recovery.temporary_files import temporary_folder
 
 from .capacity import Capacity
 from .link import Endpoint
@@ -113,11 +112,11 @@ class Target:
     def snapshot(self) -> Snapshot:
         """Returns the keys of the cache at one moment, after every write that was acknowledged before the call."""
         info = self._cluster.connection_info
-        try:
-            temporary = tempfile.TemporaryDirectory(prefix="mufakat-")
-        except OSError as error:
-            raise ClusterError("No folder can hold a copy of the cache. Set TMPDIR to a writable one.") from error
-        with temporary as folder:
+        with ExitStack() as stack:
+            try:
+                folder = stack.enter_context(temporary_folder())
+            except OSError as error:
+                raise ClusterError("No folder can hold a copy of the cache. Set TMPDIR to a writable one.") from error
             for _ in attempts(PATIENCE_SECONDS):
                 problems = []
                 for url in map(urlsplit, self._urls):
@@ -125,7 +124,7 @@ class Target:
                     address = url.hostname or "", url.port or (443 if is_encrypted else 80)
                     access = Access(info.token, is_encrypted, info.ca or "")
                     try:
-                        backup = download_backup(NodeClient(address, access), GROUP, Path(folder, GROUP))
+                        backup = download_backup(NodeClient(address, access), GROUP, folder / GROUP)
                     except ClusterError as error:
                         problems.append(str(error))
                     else:

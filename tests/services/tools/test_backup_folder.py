@@ -1,7 +1,6 @@
 """Tests which backups `--keep` deletes, and which one a restore takes from the folder."""
 
 import gzip
-import os
 import shutil
 from itertools import count
 from pathlib import Path
@@ -11,8 +10,10 @@ import pytest
 from mufakat_server.raft.group_identity import founded_life, given_life, restored_life
 from mufakat_server.services.tools.launcher.errors import ClusterError
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
-from mufakat_server.services.tools.launcher.recovery.backup_folder import delete_older, delete_partial
+from mufakat_server.services.tools.launcher.recovery.backup_files import delete_partial
+from mufakat_server.services.tools.launcher.recovery.backup_folder import NAME_PATTERN, delete_older
 from mufakat_server.services.tools.launcher.recovery.backup_input import readable
+from mufakat_server.services.tools.launcher.recovery.temporary_files import in_use
 from tests.services.backups import archive_of, backup_of
 from tests.services.tools.commands import run, told
 
@@ -145,9 +146,9 @@ def test_retention_deletes_only_its_own_old_files_and_never_the_new_one(tmp_path
     killed = tmp_path / f"{dated[0].name}.2.partial"
     for file in (*dated, *others, killed):
         file.write_bytes(archive_of())
-    os.utime(killed, (0, 0))
 
-    delete_partial(tmp_path)
+    with in_use(others[2]):
+        delete_partial(tmp_path, NAME_PATTERN)
     # The clock was set back, so the new file has an early name.
     delete_older(dated[1], keep=2)
 

@@ -8,8 +8,10 @@ import os
 import stat
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from fnmatch import fnmatchcase
+from glob import escape
 from pathlib import Path
 from typing import BinaryIO
 
@@ -20,6 +22,7 @@ from mufakat_server.raft.storage.files import RealFiles, sync_descriptor
 
 from ..errors import ClusterError, UsageError, reason
 from .backup_archive import verify_all
+from .temporary_files import delete_abandoned, in_use
 
 #: The effects of a restore on each group.
 RESTORE_EFFECTS = {
@@ -84,14 +87,17 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
     """Yields a temporary file that only its owner can read. It replaces `file` if the block succeeds."""
     check_target(file)
     temporary = file.with_name(f"{file.name}.{os.getpid()}.partial")
+    delete_partial(file.parent, escape(file.name))
     try:
         temporary.unlink(missing_ok=True)
-        with open(temporary, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
-            yield output
-            output.flush()
-            sync_descriptor(output.fileno())
-        check_target(file)
-        os.replace(temporary, file)
+        with ExitStack() as stack:
+            with open(temporary, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
+                stack.enter_context(in_use(temporary))
+                yield output
+                output.flush()
+                sync_descriptor(output.fileno())
+            check_target(file)
+            os.replace(temporary, file)
     except OSError as error:
         raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     finally:
@@ -99,6 +105,15 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
         with suppress(OSError):
             temporary.unlink()
     _sync_name(file)
+
+
+def delete_partial(folder: Path, pattern: str) -> None:
+    """Deletes the temporary files that killed commands have left for the names that match the glob `pattern`."""
+    with suppress(OSError):
+        for path in folder.glob("*.partial"):
+            name, _, pid = path.stem.rpartition(".")
+            if pid.isdigit() and fnmatchcase(name, pattern):
+                delete_abandoned([path])
 
 
 def _sync_name(file: Path) -> None:

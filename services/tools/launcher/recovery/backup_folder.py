@@ -7,7 +7,6 @@ of the lost data. So the last backup of an earlier identity is *protected*, unle
 import re
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -20,8 +19,8 @@ from ..errors import ClusterError, Conflict, UsageError
 from ..printing import echo, warn
 from .backup_archive import member_spans, verify_all
 
-#: A temporary file of this age belongs to a backup that was killed.
-PARTIAL_SECONDS_MAX = 3_600
+#: Matches the names of all files that `backup --keep` writes.
+NAME_PATTERN = "mufakat-*.zip*"
 #: Maximum number of intact protected backups per group.
 PROTECTED_MAX = 3
 
@@ -99,14 +98,6 @@ def delete_older(newest: Path, keep: int) -> None:
     for each in (*surplus, *_outdated_incomplete(newest)):
         each.unlink(missing_ok=True)
         echo(f"{each} was deleted.")
-
-
-def delete_partial(folder: Path) -> None:
-    """Deletes the temporary files of killed backups, which could fill the folder's disk."""
-    for each in folder.glob("mufakat-*.zip.*.partial"):
-        with suppress(FileNotFoundError):
-            if time.time() - each.stat().st_mtime > PARTIAL_SECONDS_MAX:
-                each.unlink()
 
 
 def _protected(newest: Path) -> list[_LastBackup]:

@@ -4,7 +4,6 @@ import codecs
 import gzip
 import shutil
 import sys
-import tempfile
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,6 +15,7 @@ from mufakat_server.raft.storage.record import BACKUP_MAGIC
 from ..errors import ClusterError, UsageError, reason
 from .backup_archive import ARCHIVE_MAGIC
 from .backup_folder import newest_in
+from .temporary_files import temporary_folder
 
 #: The FILE argument for standard input or output.
 STANDARD_STREAM = "-"
@@ -49,7 +49,7 @@ def readable(name: str) -> Iterator[Path]:
 
 def _temporary_copy(stack: ExitStack, source: BinaryIO | gzip.GzipFile, name: str) -> Path:
     try:
-        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mufakat-"))) / name
+        path = stack.enter_context(temporary_folder()) / name
         with open(path, "wb") as copy:
             shutil.copyfileobj(source, copy)
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
