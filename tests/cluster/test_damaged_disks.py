@@ -73,10 +73,10 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     # An interrupted repair can be run again, although the group has already re-added the node.
     real = NodeClient.ask
 
-    def broken(client: NodeClient, path: str, *rest: Any) -> Any:
+    def broken(client: NodeClient, path: str, *rest: Any, **options: Any) -> Any:
         if path == "/admin/repair":
             raise ClusterError("broken off")
-        return real(client, path, *rest)
+        return real(client, path, *rest, **options)
 
     with monkeypatch.context() as patch:
         patch.setattr(NodeClient, "ask", broken)

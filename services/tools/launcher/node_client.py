@@ -84,11 +84,11 @@ class NodeClient:
             self.check_identity(report.id, report.cluster, report.data_dir)
         return report
 
-    def ask(self, path: str, body: Any = None) -> dict[str, Any]:
-        """Checks the identity of a local node, sends the request and returns the response. Raises ClusterError."""
+    def ask(self, path: str, body: Any = None, *, accepted: str = "") -> dict[str, Any]:
+        """Checks the identity of a local node, and then works like `first_response`."""
         if self.check_identity and isinstance(problem := self.fetch_status(), str):
             raise ClusterError(f"{self.node_id} {problem}. `mufakat status` shows which nodes are running.")
-        return first_response([self], path, body)
+        return first_response([self], path, body, accepted=accepted)
 
 
 def fetch_statuses(clients: Mapping[Key, NodeClient]) -> dict[Key, NodeReport | str]:
@@ -104,10 +104,15 @@ def fetch_statuses(clients: Mapping[Key, NodeClient]) -> dict[Key, NodeReport | 
         return dict(zip(clients, pool.map(fetch, clients.values()), strict=True))
 
 
-def first_response(clients: Sequence[NodeClient], path: str, body: Any = None) -> dict[str, Any]:
+def first_response(
+    clients: Sequence[NodeClient], path: str, body: Any = None, *, accepted: str = ""
+) -> dict[str, Any]:
     """Tries the nodes in order and returns the first successful response. Raises ClusterError on failure.
 
     This function checks no identity, so pass a local node only if it has just reported its status.
+
+    Args:
+        accepted: a response with this `reason` also counts as successful.
     """
     status, answer = NO_RESPONSE, dict[str, Any]()
     tls_failure = ""
@@ -117,7 +122,7 @@ def first_response(clients: Sequence[NodeClient], path: str, body: Any = None) -
             tls_failure = f"{client} runs, but {answer['detail']}."
         if status not in RETRY_STATUSES:
             break
-    if status == 200 and answer.get("ok") is True:
+    if status == 200 and (answer.get("ok") is True or answer.get("reason") == accepted):
         return answer
     if status in (NO_RESPONSE, TLS_FAILED):
         named = ", ".join(map(str, clients))

@@ -37,8 +37,8 @@ from .payload_repair import repair_payloads
 def repair_node(context: LauncherContext, node_id: str, address: str = "") -> None:
     """Repairs one node, and waits until it is a voter in each group again.
 
-    An interrupted repair is safe. If the damaged files are not moved yet, the node still reports them, and the repair
-    can be run again. If they are moved, the membership change is already done, and the node only needs a restart.
+    An interrupted repair can be repeated. The node reports its damage until it restarts without the damaged files.
+    From then on, it is a learner until it has caught up.
     """
     if remote := remote_of(context.home, context.environ, address):
         _repair_remote(remote, node_id)
@@ -48,6 +48,8 @@ def repair_node(context: LauncherContext, node_id: str, address: str = "") -> No
         backend = context.backend(context.settled(context.home.require_cluster()))
         node = backend.topology.node(node_id)
         wait_for_shutdown(backend, [node], timeout_seconds=context.timeout_seconds)
+        member = cluster_view_of(backend).find(node_id)
+        joining = {group for group, role in member.memberships.items() if role == "learner"} if member else set()
         if not backend.process_of(node).is_running:
             backend.start(node)
         wait_live(backend, [node], timeout_seconds=context.timeout_seconds)
@@ -57,24 +59,24 @@ def repair_node(context: LauncherContext, node_id: str, address: str = "") -> No
             raise ClusterError(f"Nothing was changed: {node_id} {report}. Repeat the command.")
         if report.needed_releases:
             raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
-        if problems := report.refused:
+        if report.refused:
             _replace_groups(Reached(client, report), partial(_local_helper, backend, node_id))
             backend.stop(node)
             backend.start(node)
-    if problems:
+    if groups := sorted(joining | report.refused.keys()):
         seconds, _ = wait_ready(
             backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
         )
-        seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
+        seconds += wait_votes(backend, node_id, groups, timeout_seconds=context.timeout_seconds)
         echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
-    _finish_with_payloads(client, report)
+    _finish_with_payloads(client, report, has_repaired=bool(groups))
 
 
-def _finish_with_payloads(client: NodeClient, report: NodeReport) -> None:
+def _finish_with_payloads(client: NodeClient, report: NodeReport, *, has_repaired: bool) -> None:
     queue = report.groups.get(QUEUE_GROUP)
     has_payloads = queue is not None and queue.known >= PAYLOAD_FILES_SINCE
     restored = repair_payloads(client.ask, report.id) if has_payloads else 0
-    if not report.refused and not restored:
+    if not has_repaired and not restored:
         raise ClusterError(f"Nothing is damaged on {report.id}: all of its data is usable.")
 
 
@@ -89,7 +91,7 @@ def _repair_remote(remote: Sequence[NodeClient], node_id: str) -> None:
     if node.report.refused:
         _replace_groups(node, partial(_remote_helper, nodes, node_id))
     try:
-        _finish_with_payloads(node.client, node.report)
+        _finish_with_payloads(node.client, node.report, has_repaired=bool(node.report.refused))
     finally:
         if node.report.refused:
             echo(f"Restart {node_id}. It then copies the data from the other nodes.")
@@ -103,8 +105,10 @@ def _replace_groups(damaged: Reached, find_helper: Callable[[str], Reached]) -> 
     helpers = {group: find_helper(group) for group in problems}
     for group, (client, report) in helpers.items():
         # A group rejects a known member whose data was replaced, so remove the node and add it again.
-        address = report.addresses.get(node_id) or str(damaged.client)
-        client.ask("/admin/members", {"remove": {"id": node_id, "group": group}})
+        # An interrupted repair may have removed it already.
+        known = (report.addresses, damaged.report.initial_members, damaged.report.added_nodes)
+        address = next(filter(None, (each.get(node_id) for each in known)), str(damaged.client))
+        client.ask("/admin/members", {"remove": {"id": node_id, "group": group}}, accepted="not_a_member")
         client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
         echo(f"{node_id} was added to {group} again.")
     for group, aside in damaged.client.ask("/admin/repair", {})["put_aside"].items():
