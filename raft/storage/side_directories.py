@@ -18,7 +18,9 @@ in a side directory, and only the command or the node that wrote it may delete i
 import os
 import shlex
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import chain, count
 from pathlib import Path
 
 from mufakat_server.common.clock import wall_us
@@ -68,15 +70,16 @@ def check_recovered(directory: Path, *, files: Files) -> None:
 
 
 def new_stamp(
-    directory: Path, *suffixes: str, files: Files = REAL_FILES, wall_us: Callable[[], int] = wall_us
+    directories: Iterable[Path], *suffixes: str, files: Files = REAL_FILES, wall_us: Callable[[], int] = wall_us
 ) -> str:
-    """Returns a timestamp that gives an unused directory name with each of `suffixes`. Adds a counter if needed."""
-    taken, number = set(files.names(directory.parent)), 0
-    now = stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(wall_us() // 1_000_000))
-    while any(directory.name + suffix + stamp in taken for suffix in suffixes):
-        number += 1
-        stamp = f"{now}-{number}"
-    return stamp
+    """Returns a timestamp that gives each directory an unused name with each suffix. Adds a counter if needed."""
+    taken: set[str] = set()
+    for directory in directories:
+        with suppress(FileNotFoundError):
+            names, prefixes = files.names(directory.parent), [directory.name + suffix for suffix in suffixes]
+            taken |= {name.removeprefix(each) for name in names for each in prefixes if name.startswith(each)}
+    now = time.strftime("%Y%m%dT%H%M%S", time.gmtime(wall_us() // 1_000_000))
+    return next(stamp for stamp in chain([now], (f"{now}-{number}" for number in count(1))) if stamp not in taken)
 
 
 def put_aside(
@@ -91,7 +94,7 @@ def put_aside(
 
     After an OSError, the directory either has its old name, or has a new name that may not be durable.
     """
-    stamp = stamp or new_stamp(directory, suffix, files=files, wall_us=wall_us)
+    stamp = stamp or new_stamp([directory], suffix, files=files, wall_us=wall_us)
     aside = directory.with_name(directory.name + suffix + stamp)
     publish(directory, aside, files=files)
     return aside

@@ -42,7 +42,7 @@ def recover_disk(world: World, node: Node, group: str) -> str:
         # Simulated nodes do not write this file. Without it, a log can be mistaken for the oldest format.
         copy.with_name(PROCESS_NAME).touch()
         disk = replace(load_disk(read_directory(copy), group), written_us=now_us)
-        recovery.carry_out(recovery.plan_recovery(disk, node.name))
+        recovery.carry_out([recovery.plan_recovery(disk, node.name)])
         for name in files.names(directory):
             files.remove(directory / name)
         _copy_directory(REAL_FILES, copy, files, directory)

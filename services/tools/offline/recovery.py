@@ -1,13 +1,14 @@
 """Turns one surviving disk into a single-node Raft group, after a majority of the disks is permanently lost.
 
-Recovery replaces the group's data directory in three steps. For a group whose directory is named `lock`:
+Recovery replaces the directories of a node's groups in three steps. Each step handles all groups before the next one
+begins. For a group whose directory is named `lock`:
 
     1. Write the new state to `lock.recovering-TIME`.
     2. Rename the old directory `lock` to `lock.recovered-TIME`.
     3. Rename `lock.recovering-TIME` to `lock`.
 
-An interruption before step 2 changes nothing. After an interruption between steps 2 and 3, `finish_recovery` does
-step 3. Until then, the node refuses to start, so that it does not create an empty `lock` directory.
+An interruption before step 2 changes nothing. From the first rename to the last, some group has no directory. The
+node then refuses to start, and `finish_recovery` does the remaining renames. It finds the groups by their TIME.
 
 The group gets a new identity, called its *life*, so that it rejects nodes that still have the old data.
 Counters such as fencing tokens jump forward, because the lost nodes may have issued values that this disk lacks.
@@ -17,11 +18,13 @@ The new directory shares the payload files of the old one. A message with a dama
 
 import secrets
 import shutil
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from glob import escape
 from pathlib import Path
 
+from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.raft.core.types import Configuration, NodeId, SnapshotMeta
 from mufakat_server.raft.group_identity import restored_life
 from mufakat_server.raft.payloads.keeper import StatePayloads
@@ -51,7 +54,6 @@ class Recovery:
     disk: Disk
     #: The snapshot that starts the new log. Its configuration has one voter and the new group identity.
     meta: SnapshotMeta
-    chunks: tuple[bytes, ...]
     payloads: StatePayloads
 
     @property
@@ -72,33 +74,57 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
     addresses = tuple(pair for pair in disk.meta.configuration.addresses if pair[0] == node)
     members = Configuration((node,), addresses=addresses, life=life)
     meta = replace(disk.meta, index=jump.index(disk.meta.index), configuration=members)
-    return Recovery(disk, meta, tuple(disk.machine.snapshot()), payloads_of(disk.machine))
+    return Recovery(disk, meta, payloads_of(disk.machine))
 
 
-def carry_out(recovery: Recovery, progress: Progress = no_progress) -> Path:
-    """Replaces the group's directory, and returns the old directory's new path. The caller must hold its file lock.
+def carry_out(recoveries: Sequence[Recovery], progress: Progress = no_progress) -> list[Path]:
+    """Replaces the directories of these groups of one node, and returns the new paths of the old directories. The
+    caller must hold their file locks.
 
     Raises:
         DiskFull, OSError: either nothing has changed, or `finish_recovery` can complete the recovery.
     """
-    directory = real(recovery.disk.directory)
+    directories = [real(each.disk.directory) for each in recoveries]
+    # The stamp must differ from the stamps of incomplete directories that other groups may have.
+    stamp = new_stamp(_with_siblings(recoveries[0].disk.directory), RECOVERING_SUFFIX, RECOVERED_SUFFIX)
+    try:
+        for recovery, directory in zip(recoveries, directories, strict=True):
+            _write(recovery, directory, stamp, progress)
+        put_aside(directories[0], RECOVERED_SUFFIX, stamp=stamp)
+    except BaseException:
+        if directories[0].exists():
+            for directory in directories:
+                shutil.rmtree(_temporary(directory, stamp), ignore_errors=True)
+        raise
+    _replace(directories, stamp)
+    return [each.with_name(each.name + RECOVERED_SUFFIX + stamp) for each in directories]
+
+
+def _with_siblings(directory: Path) -> list[Path]:
+    """Returns the real directories that the node of `directory` has or would have for its groups."""
+    return [real(directory.with_name(group)) for group in GROUPS]
+
+
+def _temporary(directory: Path, stamp: str) -> Path:
+    return directory.with_name(directory.name + RECOVERING_SUFFIX + stamp)
+
+
+def _write(recovery: Recovery, directory: Path, stamp: str, progress: Progress) -> None:
     for stale in directory.parent.glob(f"{escape(directory.name)}{RECOVERING_SUFFIX}*"):
         shutil.rmtree(stale)
-    stamp = new_stamp(directory, RECOVERING_SUFFIX, RECOVERED_SUFFIX)
-    temporary = directory.with_name(directory.name + RECOVERING_SUFFIX + stamp)
-    try:
-        manifest = recovery.payloads.manifest
-        if manifest:
-            _write_payloads(recovery, temporary, progress)
-        write_initial_log(temporary, recovery.meta, recovery.chunks, manifest, term=recovery.disk.hard_state.term)
-        copy_ownership(directory, temporary)
-        aside = put_aside(directory, RECOVERED_SUFFIX, stamp=stamp)
-    except BaseException:
+    temporary, manifest, disk = _temporary(directory, stamp), recovery.payloads.manifest, recovery.disk
+    if manifest:
+        _write_payloads(recovery, temporary, progress)
+    write_initial_log(temporary, recovery.meta, disk.machine.snapshot(), manifest, term=disk.hard_state.term)
+    copy_ownership(directory, temporary)
+
+
+def _replace(directories: Sequence[Path], stamp: str) -> None:
+    for directory in directories:
         if directory.exists():
-            shutil.rmtree(temporary, ignore_errors=True)
-        raise
-    publish(temporary, directory)
-    return aside
+            put_aside(directory, RECOVERED_SUFFIX, stamp=stamp)
+    for directory in directories:
+        publish(_temporary(directory, stamp), directory)
 
 
 def _write_payloads(recovery: Recovery, directory: Path, progress: Progress) -> None:
@@ -112,14 +138,17 @@ def _write_payloads(recovery: Recovery, directory: Path, progress: Progress) -> 
             storage.payloads.add(payloads)
 
 
-def finish_recovery(directory: Path) -> bool:
-    """Completes a recovery that was interrupted after the old directory was moved. Returns True if there was one.
+def finish_recovery(directory: Path) -> list[str]:
+    """Completes the recovery that has moved a group's directory aside, if any. Returns all groups that it completes.
 
     Raises:
-        OSError: the rename failed. The call can be repeated.
+        OSError: a rename failed. The call can be repeated.
     """
     temporary = unfinished_recovery(directory)
     if temporary is None:
-        return False
-    publish(temporary, real(directory))
-    return True
+        return []
+    stamp = temporary.name.rpartition(RECOVERING_SUFFIX)[2]
+    siblings = zip(GROUPS, _with_siblings(directory), strict=True)
+    unfinished = {group: each for group, each in siblings if _temporary(each, stamp).exists()}
+    _replace(list(unfinished.values()), stamp)
+    return list(unfinished)

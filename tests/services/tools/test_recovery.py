@@ -1,11 +1,12 @@
 """Tests `mufakat recover`, which turns the data of one node into a new single-node group.
 
-The command must ask for confirmation, and it must lose no data if it is killed at any step.
+The command must ask for confirmation, and it must lose no data if it fails. `tests/interruptions` kills it.
 """
 
 import errno
 import os
 import shutil
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -16,6 +17,7 @@ from mufakat_server.raft.group_identity import is_restored
 from mufakat_server.raft.storage import Recovered, RecoveryUnfinished, open_storage
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.raft.storage.reading import reading
+from mufakat_server.raft.storage.side_directories import new_stamp
 from mufakat_server.services.base.replicated.machine import ReplicatedMachine
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.tools.launcher.recovery.recovering import recover
@@ -23,7 +25,6 @@ from mufakat_server.services.tools.offline import recovery
 from mufakat_server.services.tools.offline.disks import load_disk
 from mufakat_server.services.tools.offline.restore import CounterJump
 from tests.services.base.failing_start import last_line, serve
-from tests.services.crash_injection import STEPS_MAX, is_killed_at
 from tests.services.disks import LIFE, TERM, applied, damage_log, entries_of, write_disk
 from tests.services.sample_states import restored
 from tests.services.tools.commands import content_of, run, told
@@ -247,29 +248,27 @@ def interrupt(data: Path) -> None:
         agreed(data)
 
 
-@pytest.mark.long
-def test_a_recovery_killed_at_any_step_can_be_resumed(tmp_path):
-    """A node must never start on an empty folder while that folder is being recovered."""
-    between = 0
-    for step in range(STEPS_MAX):
-        data = node_data(tmp_path / str(step), "lock", "cache")
-        killed = is_killed_at(step, lambda data=data: agreed(data))
-        for group in ("lock", "cache"):
-            if not (data / group).exists():
-                between += 1
-                with pytest.raises(RecoveryUnfinished, match=f"mufakat recover {data / group}` finishes it"):
-                    open_storage(data / group)
-                assert not (data / group).exists()
-        agreed(data)
-        for group in ("lock", "cache"):
-            assert voters_of(data / group) == ("node1",), f"step {step}"
-            assert len(list(data.glob(f"{group}.recovered-*"))) == 1, f"step {step}"
-        assert not list(data.glob("*.recovering*"))
-        shutil.rmtree(tmp_path / str(step))
-        if not killed:
-            break
+def test_the_advised_command_finishes_all_groups_of_the_recovery(tmp_path):
+    """The node's error names the folder of one group."""
+    data = node_data(tmp_path, "lock", "cache")
+    interrupt(data)
 
-    assert between == 2
+    agreed(data / "lock")
+
+    assert [voters_of(data / group) for group in ("lock", "cache")] == [("node1",)] * 2
+
+
+def test_the_incomplete_folder_of_another_recovery_is_not_used(tmp_path, monkeypatch):
+    """The two recoveries began in the same second."""
+    data = node_data(tmp_path, "lock", "cache")
+    monkeypatch.setattr(recovery, "new_stamp", partial(new_stamp, wall_us=lambda: 0))
+    (data / "cache.recovering-19700101T000000").mkdir()
+    before = content_of(data / "cache")
+    interrupt(data / "lock")
+
+    agreed(data / "lock")
+
+    assert voters_of(data / "lock") == ("node1",) and content_of(data / "cache") == before
 
 
 @pytest.mark.long

@@ -11,13 +11,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.raft.core.types import Configuration
 from mufakat_server.raft.group_identity import described_life
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.checking import describe_damage
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.reading import LOCK_NAME, read_directory, shared
-from mufakat_server.raft.storage.side_directories import RECOVERING_SUFFIX
 from mufakat_server.services.server.process_file import PROCESS_NAME
 from mufakat_server.services.tools.offline.disks import Disk, load_disk, recorded_node
 from mufakat_server.services.tools.offline.payloads import damage_in, payloads_of
@@ -60,7 +60,7 @@ def recover(root: Path, group: str, *, node: str, agree: Callable[[], bool]) -> 
         for folder in {root, root.parent}:
             # Ensure that no node is running on the directory, and that none starts during the recovery.
             locks.enter_context(shared(folder / PROCESS_NAME))
-        finished = _finish(root, group)
+        finished = _finish(root)
         folders = group_folders(root, group)
         for name, folder in folders.items():
             _check_name(name, folder)
@@ -78,15 +78,13 @@ def recover(root: Path, group: str, *, node: str, agree: Callable[[], bool]) -> 
         echo(f"There is nothing to recover: start {found[0].node}.")
 
 
-def _finish(root: Path, group: str) -> list[str]:
-    """Completes recoveries that were interrupted after the old directory was renamed. Returns their groups."""
-    folders = [root]
-    if root.is_dir():
-        temporaries = [path.name for path in root.iterdir() if RECOVERING_SUFFIX in path.name]
-        links = [path.name for path in root.iterdir() if path.is_symlink()]
-        names = {*(name.partition(RECOVERING_SUFFIX)[0] for name in temporaries), *links}
-        folders = [root / name for name in sorted(names)]
-    finished = [folder.name for folder in folders if group in ("", folder.name) and finish_recovery(folder)]
+def _finish(root: Path) -> list[str]:
+    """Completes recoveries that were interrupted after an old directory was renamed. Returns their groups."""
+    folders = [root / group for group in GROUPS]
+    if root.name in GROUPS:
+        # `root` may be the folder of a group, whose recovery can include the folders next to it.
+        folders += [root.with_name(group) for group in GROUPS]
+    finished = [name for folder in folders for name in finish_recovery(folder)]
     for name in finished:
         echo(f"{name}: the interrupted recovery is now finished.")
     return finished
@@ -150,15 +148,16 @@ def _print_summary(found: GroupDisk) -> bool:
 
 
 def _apply(found: list[GroupDisk]) -> None:
-    for recovery in [plan_recovery(each.disk, each.node) for each in found]:
-        try:
-            with showing(f"Copying the payloads of {recovery.disk.group}") as progress:
-                aside = carry_out(recovery, progress)
-        except (StorageError, OSError) as error:
-            where = recovery.disk.directory
-            raise ClusterError(
-                f"The recovery of {where} failed: {reason(error)}. Repeat the command to resume it."
-            ) from error
+    recoveries = [plan_recovery(each.disk, each.node) for each in found]
+    try:
+        with showing("Copying the payloads") as progress:
+            asides = carry_out(recoveries, progress)
+    except (StorageError, OSError) as error:
+        where = ", ".join(str(each.disk.directory) for each in found)
+        raise ClusterError(
+            f"The recovery of {where} failed: {reason(error)}. Repeat the command to resume it."
+        ) from error
+    for recovery, aside in zip(recoveries, asides, strict=True):
         echo(f"{recovery.disk.group}: recovered with the group identity {recovery.life}. The old data is in {aside}.")
 
 
