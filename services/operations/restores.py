@@ -48,6 +48,10 @@ class FinishBody(Struct, forbid_unknown_fields=True):
     restores: Annotated[list[OfRestore], Meta(min_length=1, max_length=3, description="one for each group")]
 
 
+class UndoBody(OfRestore):
+    index: Annotated[int, Meta(ge=0, description="the index at which the restored log starts")]
+
+
 class Receiving(Answer, kw_only=True):
     """The next part begins at `received`, and has at most `part_bytes_max` bytes. `prepared` is true when the node
     has verified and written the whole backup."""
@@ -58,7 +62,7 @@ class Receiving(Answer, kw_only=True):
 
 
 class Restarting(Answer, kw_only=True):
-    """The node restarts with the restored data."""
+    """The node restarts."""
 
     node: str
 
@@ -113,11 +117,33 @@ async def restore_part(call: Call, body: PartBody) -> Receiving:
 )
 async def finish_restore(call: Call, body: FinishBody) -> Restarting:
     """Restart this node with the backups that it has prepared."""
-    for each in body.restores:
-        restores = _restores(call, each.group)
-        if not _incoming(restores, each).is_prepared:
+    prepared = [_incoming(_restores(call, each.group), each) for each in body.restores]
+    for each, incoming in zip(body.restores, prepared, strict=True):
+        if not incoming.is_prepared:
             raise refused("restore_refused", f"This node has not prepared the backup of `{each.group}` yet.")
-    restores.finish(each.group for each in body.restores)
+    call.context.parts[IncomingRestores].finish(prepared)
+    return Restarting(node=call.context.node_id)
+
+
+@operations.answers(
+    "admin.undo_restore",
+    post("/admin/restore/undo"),
+    refuses=_REFUSES,
+    right="admin",
+    example={**_EXAMPLE, "index": 215_000_000_000_000},
+)
+async def undo_restore(call: Call, body: UndoBody) -> Restarting:
+    """Restart this node without a restored group that has never had a leader.
+
+    `mufakat restore` sends this request if an interruption has left the backup on a minority of the members.
+    """
+    node = call.context.nodes[single_group(call, body.group)]
+    members = node.configuration
+    # The first leader appends an entry, and binds the disks to the ids.
+    is_unused = node.status().last_index == body.index and not members.incarnations
+    if members.life != body.life or not is_restored(members.life) or not is_unused:
+        raise refused("restore_refused", f"This node has other data of `{body.group}` than that restore has written.")
+    _of_process(call).undo(body.group, body.life, body.index)
     return Restarting(node=call.context.node_id)
 
 
@@ -128,7 +154,11 @@ def _restores(call: Call, group: str) -> IncomingRestores:
         raise refused("restore_refused", f"This node has data of `{group}`. A restore never overwrites data.")
     if context.settings.is_added:
         raise refused("restore_refused", "This node is not an initial member. It joins after the restore.")
-    restores = context.parts.get(IncomingRestores)
+    return _of_process(call)
+
+
+def _of_process(call: Call) -> IncomingRestores:
+    restores = call.context.parts.get(IncomingRestores)
     if restores is None:
         raise refused("restore_refused", "Only a node that `mufakat serve` has started can receive a backup.")
     return restores

@@ -7,7 +7,7 @@ SIGKILL or a crash of the interpreter, it can do neither. The next process then 
 import asyncio
 import contextlib
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -127,13 +127,19 @@ class Process:
         """Runs the node until `stop` is set. The end of a restore sets it too, without a `_stop_reason`."""
         restores = IncomingRestores(self._settings, restart=stop.set)
         await asyncio.to_thread(restores.delete_leftovers)
-        tasks = {"watch the data directory": partial(_watch_directory, lock), "watch the threads": _watch_threads}
+        tasks: dict[str, Callable[[OnFatal], Coroutine[None, None, None]]] = {
+            "watch the data directory": partial(_watch_directory, lock),
+            "watch the threads": _watch_threads,
+        }
         with contextlib.ExitStack() as start:
             start.enter_context(gc_paused())
             start.callback(asyncio.create_task(log_reading(logger.warning), name="log reading progress").cancel)
 
             def on_made(context: NodeContext) -> None:
                 context.parts[IncomingRestores] = restores
+                tasks["delete needless restores"] = lambda _: restores.delete_needless(
+                    lambda group: context.nodes[group].status().admitted
+                )
 
             def on_serving() -> None:
                 start.close()

@@ -41,6 +41,7 @@ REQUESTS = {
     "admin.begin_restore": ("admin", {**RESTORE, "size": 1}),
     "admin.restore_part": ("admin", {**RESTORE, "offset": 0, "base64": ""}),
     "admin.finish_restore": ("admin", {"restores": [RESTORE]}),
+    "admin.undo_restore": ("admin", {**RESTORE, "index": 1}),
     "admin.hash": ("admin", {"group": "lock"}),
     "admin.repair": ("admin", {}),
     "admin.check_payloads": ("admin", {}),
@@ -115,7 +116,7 @@ REQUESTS = {
 FAILING = {
     "admin.repair": 400,
     "admin.transfer_leader": 409,
-    **dict.fromkeys(("admin.begin_restore", "admin.restore_part", "admin.finish_restore"), 409),
+    **dict.fromkeys(("admin.begin_restore", "admin.restore_part", "admin.finish_restore", "admin.undo_restore"), 409),
 }
 
 

@@ -137,7 +137,18 @@ def test_interrupted_restores_change_nothing_or_can_be_finished(tmp_path, monkey
             assert servers.ask(id, "/admin/restore/finish", first, status=409)["reason"] == "restore_refused"
         servers.ask("n1", "/admin/restore/finish", second)
         servers.wait_logs("n1", "restored from a backup")
+        servers.kill("n2", "n3")
+        servers.start("n2")
 
-        assert second["restores"][0]["life"] in servers.run("n1", "restore", file)
+        assert "No response: n3" in servers.run("n1", "restore", "--timeout", "3", file, code=1)
+        servers.start("n3")
+        output = servers.run("n1", "restore", file)
+
+        # n2 and n3 could have run with the second identity, and have lost their disks since then.
+        assert "`lock` is restored" in output and second["restores"][0]["life"] not in output
         assert replicas_agree([servers.ports[id] for id in FIRST], "lock")
         servers.ask("n1", "/admin/restore", {**first["restores"][0], "size": 1}, status=409)
+        state = servers.ask("n1", "/status")["groups"]["lock"]
+        for index in (state["snapshot_index"], state["last_index"]):
+            undo = {"group": "lock", "life": state["life"], "index": index}
+            assert servers.ask("n1", "/admin/restore/undo", undo, status=409)["reason"] == "restore_refused"

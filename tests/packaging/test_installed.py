@@ -350,7 +350,7 @@ def test_the_installed_command_writes_a_backup_and_restores_it(both, cluster, tm
     run(mufakat, "restore", "--data-dir", data, "--cluster", "node1=127.0.0.1:9", backup, cwd=tmp_path)
     run(mufakat, "backup", "--data-dir", data, "--id", "node1", tmp_path / "restored.backup", cwd=tmp_path)
 
-    assert b"backed-up" in b"".join(load_backup(tmp_path / "restored.backup").chunks)
+    assert b"backed-up" in b"".join(load_backup(tmp_path / "restored.backup").machine.snapshot())
 
 
 @pytest.mark.nightly

@@ -6,6 +6,7 @@
                                          a full disk `mufakat down` can delete a file but cannot rewrite one
         cluster_secret                   authenticates the nodes to each other; mode 0600
         lock                             held while a command starts or stops processes
+        restoring.json, wiping           exist while a restore or a wipe is unfinished (`journals`)
         stop-nodes.sh                    stops local nodes without this package (`backends.stop_script`)
         separated/node1/                 one folder per topology (a named set of nodes) and node
             node.log                     output of the process
@@ -126,13 +127,17 @@ def new_cluster() -> Cluster:
     return Cluster(secrets.token_hex(8))
 
 
+def temporary_file_of(path: Path) -> Path:
+    return path.with_name(f"{path.name}.new")
+
+
 def write_file(path: Path, text: str, *, mode: int = 0o644) -> None:
     """Replaces a small file atomically. Neither a concurrent read nor a power failure exposes a partial file.
 
     Raises:
         OSError: the write failed and the old file is unchanged. The error names `path`.
     """
-    temporary = path.with_name(f"{path.name}.new")
+    temporary = temporary_file_of(path)
     try:
         with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "w", encoding="utf-8") as file:
             file.write(text)
@@ -211,7 +216,7 @@ class Home:
             write_file(self.cluster_path, text, mode=0o600)
         if cluster.state == DOWN:
             self.mark_down()
-        else:
+        elif cluster.state != self._state():
             write_file(self._state_path, cluster.state + "\n")
 
     def mark_down(self) -> None:

@@ -19,7 +19,7 @@ reaches the upper limit of the counters, 2**53, in the year 2305.
 import os
 import shutil
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -64,12 +64,13 @@ class RestorableGroup:
     """A verified and loaded backup that can be written to any number of nodes."""
 
     backup: Backup
-    chunks: tuple[bytes, ...]
+    #: The state with its advanced counters. It is encoded while it is written, so that memory holds it only once.
+    machine: ReplicatedMachine
     #: The new group identity.
     life: str
     #: The index at which the new log starts.
     index: Index
-    #: The payloads that `chunks` refers to. Their bytes stay in the backup file until they are written.
+    #: The payloads that the state refers to. Their bytes stay in the backup file until they are written.
     manifest: Manifest
 
 
@@ -113,13 +114,13 @@ class CounterJump:
         return max(number + self.skipped, self.floor)
 
 
-def load_backup(source: Path | Backup, *, life: str = "", has_begun: bool = False) -> RestorableGroup:
+def load_backup(source: Path | Backup, *, life: str = "", is_age_checked: bool = False) -> RestorableGroup:
     """Loads a backup into a state machine and advances its counters.
 
     Args:
         source: a verified backup, or the path of a file, which is then verified first.
         life: the group identity, if another node was already restored. If empty, a new identity is created.
-        has_begun: accepts a `life` older than a day. Pass True if other restored nodes have run, but never this one.
+        is_age_checked: accepts a `life` older than a day. The caller must know that this node has never run with it.
 
     Raises:
         CorruptSnapshot: the backup is damaged or invalid.
@@ -134,7 +135,7 @@ def load_backup(source: Path | Backup, *, life: str = "", has_begun: bool = Fals
             f"{life!r} is not the `--life` value of a restore of this backup; use the same file as in the first "
             "restore, and the value that it printed"
         )
-    if not has_begun and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
+    if not is_age_checked and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
         raise RestoreRefused(
             f"the group identity {life} was created at {_utc(made_us(life))}, and this node may have voted or "
             "acknowledged writes since then; start it with an empty data directory, and it will join the group"
@@ -144,7 +145,7 @@ def load_backup(source: Path | Backup, *, life: str = "", has_begun: bool = Fals
     machine = machine_of(backup)
     machine.leave_version0()
     machine.inner.skip_numbers(jump.skipped, jump.floor)
-    return RestorableGroup(backup, tuple(machine.snapshot()), life, index, payloads_of(machine).manifest)
+    return RestorableGroup(backup, machine, life, index, payloads_of(machine).manifest)
 
 
 def machine_of(backup: Backup) -> ReplicatedMachine:
@@ -165,20 +166,19 @@ def is_empty(directory: Path) -> bool:
     return not directory.exists() or not any(name != "LOCK" for name in os.listdir(directory))
 
 
+def temporary_of(directory: Path) -> Path:
+    """Returns the directory in which a restore writes a group before it gets its final name."""
+    directory = real(directory)
+    return directory.with_name(directory.name + RESTORING_SUFFIX)
+
+
 def write_group(
-    group: RestorableGroup,
-    *directories: Path,
-    voters: Sequence[str],
-    before_publishing: Callable[[], None] = lambda: None,
-    progress: Progress = no_progress,
+    group: RestorableGroup, *directories: Path, voters: Sequence[str], progress: Progress = no_progress
 ) -> SnapshotMeta:
     """Writes the data directories of the group's nodes, and returns the metadata of their initial snapshot.
 
     All directories are written under temporary names and then renamed. An interruption between two renames leaves
     some nodes empty. That is safe: if a majority is restored, the empty nodes join it. Otherwise the group waits.
-
-    Args:
-        before_publishing: called after all directories are written and before the first is renamed.
 
     Raises:
         FileExistsError: a directory is not empty.
@@ -189,18 +189,16 @@ def write_group(
     for directory in directories:
         if not is_empty(directory):
             raise FileExistsError(f"{directory} is not empty")
-    members = Configuration(tuple(sorted(voters)), life=group.life)
-    meta = replace(group.backup.meta, index=group.index, configuration=members)
-    temporaries = [directory.with_name(directory.name + RESTORING_SUFFIX) for directory in directories]
+    meta = _first_meta(group.backup, group.life, voters)
+    temporaries = [temporary_of(directory) for directory in directories]
     try:
         for temporary in temporaries:
             shutil.rmtree(temporary, ignore_errors=True)
         if group.manifest:
             _write_payloads(group, temporaries, progress)
         for temporary in temporaries:
-            write_initial_log(temporary, meta, group.chunks, group.manifest)
+            write_initial_log(temporary, meta, group.machine.snapshot(), group.manifest)
             copy_ownership(temporary.parent, temporary)
-        before_publishing()
     except BaseException:
         for temporary in temporaries:
             shutil.rmtree(temporary, ignore_errors=True)
@@ -228,7 +226,7 @@ def _write_payloads(group: RestorableGroup, directories: Sequence[Path], progres
 
 
 def write_initial_log(
-    directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], manifest: Manifest = (), *, term: Term = 0
+    directory: Path, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = (), *, term: Term = 0
 ) -> None:
     """Durably starts the log of a directory with this snapshot. Write the payloads of `manifest` first.
 
@@ -262,3 +260,24 @@ def was_started(directory: Path) -> bool:
     # check for log entries and for a changed term or vote.
     beginning = found.snapshot is not None and found.hard_state == HardState(found.snapshot.term)
     return (directory / INCARNATION_NAME).exists() or bool(found.entries) or not beginning
+
+
+def first_index(backup: Backup, life: str) -> Index:
+    """Returns the index at which the log starts if `backup` is restored as `life`. Raises RestoreRefused."""
+    return CounterJump.since(backup.head.taken_ms * 1_000, life).index(backup.meta.index)
+
+
+def unused_life(backup: Backup, directories: Sequence[Path], voters: Sequence[str]) -> str:
+    """Returns the group identity if all directories hold one restore of `backup` for these voters, and no node has
+    started on them. Otherwise returns "". Raises like `was_started`."""
+    life = life_of(directories[0])
+    if not is_restored_from(life, backup.checksum) or any(life_of(each) != life for each in directories):
+        return ""
+    expected = _first_meta(backup, life, voters)
+    is_unused = all(read_directory(each).snapshot == expected and not was_started(each) for each in directories)
+    return life if is_unused else ""
+
+
+def _first_meta(backup: Backup, life: str, voters: Sequence[str]) -> SnapshotMeta:
+    members = Configuration(tuple(sorted(voters)), life=life)
+    return replace(backup.meta, index=first_index(backup, life), configuration=members)

@@ -101,7 +101,7 @@ def test_backup_at_log_version_0_is_restored_with_the_old_rules(world: World, tm
     path = tmp_path / "queue.backup"
     path.write_bytes(world.run(back_up()))
     machine = SERVICES["queue"].replicated()
-    machine.restore(load_backup(path).chunks)
+    machine.restore(load_backup(path).machine.snapshot())
 
     queue = machine.inner.store.queues["full"]
     assert (queue.ready, len(queue.in_flight), len(queue.dead)) == (4, 1, 3)

@@ -5,6 +5,7 @@ tests/released/data restore backups of earlier releases.
 """
 
 import os
+import tracemalloc
 from functools import partial
 from random import Random
 from typing import Any
@@ -19,8 +20,10 @@ from mufakat_server.raft.storage.side_directories import copy_ownership
 from mufakat_server.raft.storage.snapshots import Snapshots
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.queue.bodies import MSG_ID_DIGITS_MAX
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue
+from mufakat_server.services.tools.launcher.recovery.backup_files import write_backup
 from mufakat_server.services.tools.offline import restore
 from mufakat_server.services.tools.offline.restore import (
     NUMBERS_MAX,
@@ -52,7 +55,28 @@ def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path):
     assert (recovered.snapshot, recovered.entries, recovered.hard_state) == (meta, [], HardState(PLACE.term))
     assert (meta.index, meta.configuration) == (group.index, Configuration(VOTERS, life=group.life))
     assert group_identity.is_restored(group.life)
-    assert tuple(recovered.chunks()) == group.chunks
+    assert [*recovered.chunks()] == [*group.machine.snapshot()]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [400, 4_000])
+def test_a_restore_holds_the_state_only_once(count, tmp_path):
+    """A node's container has room for one copy. Buffers have a fixed size."""
+    size, buffers = 10_000, 4 << 20
+    machine = SERVICES["cache"].replicated()
+    value = b'"%b"' % (b"x" * size)
+    live(machine, [(1_000, Put(str(key), value, "node1"), None) for key in range(count)], first_index=1)
+    encoder = BackupEncoder(BackupHead(TAKEN_MS, "cache", "node1", "0.1.0"), PLACE)
+    backup = write_backup(tmp_path / "cache.backup", encoder.pieces(machine.snapshot()))
+
+    tracemalloc.start()
+    try:
+        write_group(load_backup(backup), tmp_path / "cache", voters=VOTERS)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+    assert count * size < peak < 1.15 * count * size + buffers
 
 
 def test_a_non_empty_directory_is_not_overwritten(tmp_path):
@@ -132,7 +156,8 @@ def test_a_restored_group_issues_numbers_above_the_jump(name, command, field, mo
     at(monkeypatch, NOON_US)
     group = load_backup(backup_in(tmp_path, name))
 
-    [(answer, _)] = live(restored(name, group.chunks), [(10_000_000, command, None)], first_index=group.index + 1)
+    machine = restored(name, group.machine.snapshot())
+    [(answer, _)] = live(machine, [(10_000_000, command, None)], first_index=group.index + 1)
 
     (issued,) = answer.get("messages", [answer])
     assert NOON_US - NUMBERS_SINCE_US <= int(issued[field]) < NUMBERS_MAX
@@ -164,7 +189,8 @@ def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch, tmp_path):
     at(monkeypatch, NOON_US)
     first = load_backup(path)
     at(monkeypatch, NOON_US + 86_400 * SECOND_US)
-    assert load_backup(path, life=first.life) == first
+    second = load_backup(path, life=first.life)
+    assert (second.index, [*second.machine.snapshot()]) == (first.index, [*first.machine.snapshot()])
 
     at(monkeypatch, NOON_US + 86_401 * SECOND_US)
     with pytest.raises(RestoreRefused, match="start it with an empty data directory"):

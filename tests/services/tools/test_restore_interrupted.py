@@ -1,5 +1,6 @@
-"""Tests that an interrupted restore into a local cluster is detected and can be resumed or abandoned."""
+"""Tests how an interrupted restore into a local cluster is resumed or abandoned. `tests/interruptions` kills it."""
 
+import json
 import os
 import shutil
 from pathlib import Path
@@ -12,13 +13,12 @@ from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.incarnation import take_incarnation
 from mufakat_server.services.tools.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.tools.launcher.home import Home
+from mufakat_server.services.tools.launcher.journals import JOURNAL_NAME, check_finished
 from mufakat_server.services.tools.launcher.recovery import restoring
 from mufakat_server.services.tools.launcher.recovery.restoring import abandon_restore, restore_cluster
-from mufakat_server.services.tools.launcher.restore_journal import JOURNAL_NAME, unfinished_restore
 from mufakat_server.services.tools.offline import restore
 from mufakat_server.services.tools.offline.restore import is_empty, life_of
-from tests.services.backups import backup_in
-from tests.services.crash_injection import STEPS_MAX, is_killed_at
+from tests.services.backups import archive_of, backup_in
 from tests.services.tools.commands import run, told
 
 #: Backup files by group.
@@ -44,12 +44,12 @@ def published(home: Path) -> list[Path]:
     return [folder for folder in folders(home) if not is_empty(folder)]
 
 
-def strays(home: Path) -> list[Path]:
-    return [path for path in home.rglob("*") if ".restoring" in path.name or path.name.startswith(JOURNAL_NAME + ".")]
-
-
-def snapshots(home: Path) -> set[bytes]:
-    return {path.read_bytes() for folder in folders(home) for path in folder.glob("*.snapshot")}
+def unfinished_restore(home: Path) -> str | None:
+    try:
+        check_finished(home)
+    except ClusterError as error:
+        return str(error)
+    return None
 
 
 def interrupt(home: Path, *, after: int, file: Path | str = "lock") -> None:
@@ -65,49 +65,47 @@ def interrupt(home: Path, *, after: int, file: Path | str = "lock") -> None:
         restore_into(home, file)
 
 
-@pytest.mark.long
-def test_a_restore_killed_at_any_step_is_detected_and_resumed(tmp_path):
-    """A partly restored cluster is always detected, and all nodes end up with the same group identity."""
-    resumed = 0
-    for step in range(STEPS_MAX):
-        home = tmp_path / str(step)
-        killed = is_killed_at(step, lambda home=home: restore_into(home))
-        before = {path: life_of(path) for path in published(home)}
-        if 0 < len(before) < 3:
-            assert unfinished_restore(home) is not None, f"step {step}"
-        if unfinished_restore(home) is None and len(before) == 3:
-            assert not strays(home)
-        else:
-            restore_into(home)
-            resumed += bool(before)
-        assert unfinished_restore(home) is None
-        assert len(snapshots(home)) == 1, f"step {step}"
-        assert len(set(map(life_of, folders(home)))) == 1
-        assert all(life_of(path) == life for path, life in before.items()), f"step {step}"
-        assert not strays(home) and not (home / JOURNAL_NAME).exists()
-        shutil.rmtree(home)
-        if not killed:
-            break
+def test_the_journal_of_release_0_3_0_is_resumed_with_the_other_groups(tmp_path):
+    archive, home = tmp_path / "all.zip", tmp_path / "home"
+    archive.write_bytes(archive_of())
+    restore_cluster(Home(home), archive, "combined", group="lock")
+    interrupt(home, after=1, file="queue")
+    queue = json.loads((home / JOURNAL_NAME).read_text())["groups"]["queue"]
+    old = {"group": "queue", "topology": "combined", "file": str(archive), **queue}
+    (home / JOURNAL_NAME).write_text(json.dumps(old))
+    lives = [life_of(folders(home, group)[0]) for group in ("lock", "queue")]
+    assert f"`mufakat restore {archive} --topology combined`" in unfinished_restore(home)
 
-    # Resumed before the second folder, before the third folder, and before the journal was deleted.
-    assert resumed >= 3
+    restore_into(home, archive)
+
+    found = [{*map(life_of, folders(home, group))} for group in ("lock", "queue", "cache")]
+    assert found[:2] == [{each} for each in lives] and len(found[2] - {""}) == 1
+    assert unfinished_restore(home) is None
 
 
-@pytest.mark.long
-def test_an_abandon_killed_at_any_step_can_be_repeated(tmp_path):
-    for step in range(STEPS_MAX):
-        home = tmp_path / str(step)
-        interrupt(home, after=2)
-        killed = is_killed_at(step, lambda home=home: abandon_restore(Home(home)))
-        assert published(home) == [] or unfinished_restore(home) is not None, f"step {step}"
-        abandon_restore(Home(home))
-        assert published(home) == []
-        assert not strays(home) and unfinished_restore(home) is None
-        shutil.rmtree(home)
-        if not killed:
-            break
+def test_a_failure_blocks_the_cluster_only_if_a_folder_is_restored(tmp_path):
+    interrupt(tmp_path, after=0)
+    assert unfinished_restore(tmp_path) is None
 
-    assert step > 5
+    interrupt(tmp_path, after=1)
+    assert unfinished_restore(tmp_path) is not None
+
+
+def test_the_advice_repeats_the_chosen_group(tmp_path):
+    failing = patch.object(restoring, "write_group", side_effect=KeyboardInterrupt)
+    with failing, pytest.raises(KeyboardInterrupt):
+        restore_cluster(Home(tmp_path), FILES["lock"], "combined", group="lock")
+
+    assert "--topology combined --group lock`" in unfinished_restore(tmp_path)
+
+
+def test_a_group_that_lacks_a_folder_does_not_count_as_restored(tmp_path):
+    """The missing node may have run. It must not get the same group identity again."""
+    restore_into(tmp_path)
+    shutil.rmtree(folders(tmp_path)[2])
+
+    with pytest.raises(Conflict, match="there is data in"):
+        restore_into(tmp_path)
 
 
 def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(tmp_path, monkeypatch):

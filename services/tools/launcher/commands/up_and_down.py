@@ -22,9 +22,9 @@ from ..errors import ClusterError, Conflict
 from ..home import DOWN, STARTING, UP, Cluster, Home, Record, new_cluster
 from ..inspection.local_view import cluster_view_of
 from ..inspection.waiting import wait_for_shutdown, wait_ready
+from ..journals import begin_wipe, check_finished, end_wipe, is_wiping, remove_journal, restores_into
 from ..printing import echo
 from ..redis_ports import redis_port, with_free_redis_ports
-from ..restore_journal import remove_journal, restores_into, unfinished_restore
 from ..settings import PEER_OFFSET_VARIABLE, TOKENS_VARIABLE, settle
 from ..topology import TOPOLOGIES, choose_peer_port_offset
 
@@ -90,11 +90,9 @@ class LauncherContext:
     def settled(self, cluster: Cluster) -> Cluster:
         """Prepares the cluster for starting nodes: returns it with its id and settings, and creates a missing secret.
 
-        Fails if a restore is unfinished, or if the environment contradicts the stored settings.
+        Fails if a restore or a wipe is unfinished, or if the environment contradicts the stored settings.
         """
-        unfinished = unfinished_restore(self.home.root)
-        if unfinished is not None:
-            raise ClusterError(unfinished)
+        check_finished(self.home.root)
         settled = settle(cluster, self.environ, self.home.cluster_path)
         if not settled.id:
             settled = replace(settled, id=self.home.begin().id)
@@ -323,8 +321,10 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))
         if wipe:
+            begin_wipe(home.root)
             backend.wipe()
             _forget(home, cluster, backend)
+            end_wipe(home.root)
     state = "was already down" if was_down else "is down"
     echo(f"The cluster {state} ({cluster.record}). Its data is {'deleted' if wipe else 'kept'}.")
     for node in cluster.added_here() if wipe else ():
@@ -340,13 +340,15 @@ def _down_unrecorded(context: LauncherContext, *, wipe: bool, is_known: bool) ->
     home = context.home
     ended = end_unknown(home, context.environ)
     stored = [name for name in TOPOLOGIES if (home.root / name).exists()]
-    if not ended and not (wipe and (stored or is_known)):
+    if not ended and not (wipe and (stored or is_known or is_wiping(home.root))):
         home.require_cluster()
     if wipe:
+        begin_wipe(home.root)
         for name in stored:
             wipe_nodes(home.root / name)
         remove_journal(home.root)
         home.forget()
+        end_wipe(home.root)
     echo(f"Its data is {'deleted' if wipe else 'kept'}.")
 
 

@@ -1,17 +1,17 @@
 """Implements `mufakat restore`, which loads a backup into a stopped local cluster or a single stopped node.
 
 A restore gives the Raft group a new identity (`life` in the code), which contains the time at which the restore
-began. A journal file records an unfinished restore. This module is slow to import, because it loads the services.
+began. `..journals` records an unfinished restore. This module is slow to import, because it loads the services.
 """
 
 import contextlib
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.settings.parsers import parse_cluster
-from mufakat_server.raft.group_identity import is_restored_from, made_us
+from mufakat_server.raft.group_identity import made_us, restored_life
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.backup import Backup
 from mufakat_server.raft.storage.files import RealFiles
@@ -24,14 +24,24 @@ from mufakat_server.services.tools.offline.restore import (
     life_of,
     load_backup,
     machine_of,
+    temporary_of,
+    unused_life,
     was_started,
     write_group,
 )
 
 from ..errors import ClusterError, Conflict, UsageError, as_usage_error, reason
 from ..home import Home
+from ..journals import (
+    UNFINISHED_WIPE,
+    Restoring,
+    RestoringGroup,
+    is_wiping,
+    read_journal,
+    remove_journal,
+    write_journal,
+)
 from ..printing import echo, showing
-from ..restore_journal import Restoring, read_journal, remove_journal, remove_temporary_folders, write_journal
 from ..topology import TOPOLOGIES, Topology
 from .backup_archive import verify_all
 from .backup_files import RESTORE_EFFECTS, describe_backup
@@ -50,63 +60,89 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "", *, group: s
     """
     with home.exclusive():
         _check_down(home)
-        topology = _topology(home, topology_name)
         pending = read_journal(home.root)
-        backups = verified(file, group)
-        if len(backups) > 1:
-            # Check all groups first. An interrupted command may have restored some of them.
-            backups = [each for each in backups if _needs_restore(home, topology, each, pending)]
-        for backup in backups:
-            _restore_group(home, topology, backup, argument or str(file.absolute()))
+        topology = _topology(home, topology_name or (pending.topology if pending else ""))
+        backups = {each.head.group: each for each in verified(file, group)}
+        if pending and not _is_resumed_by(pending, topology, backups):
+            raise Conflict(f"Another restore has to be finished first. {pending}")
+        begun = pending.groups if pending else {}
+        plans = {name: _plan(home, topology, backup, begun.get(name)) for name, backup in backups.items()}
+        groups = {name: plan for name, plan in plans.items() if plan is not None}
+        if groups:
+            write_journal(home.root, Restoring(topology.name, argument or str(file.absolute()), groups, group))
+        try:
+            for name, plan in groups.items():
+                _restore_group(home, topology, backups[name], plan)
+        except ClusterError:
+            # A backup that cannot be loaded or does not fit must not block a cluster that it has not changed.
+            if not pending and not any(_published(home, plan) for plan in groups.values()):
+                remove_journal(home.root)
+            raise
+        remove_journal(home.root)
+    if pending:
+        echo("The interrupted restore is now finished.")
     echo(f"Start the cluster: `mufakat up --mode local --topology {topology.name}`.")
 
 
-def _needs_restore(home: Home, topology: Topology, backup: Backup, pending: Restoring | None) -> bool:
-    """Returns False if the group has this backup and has not run since. Raises Conflict if it has other data."""
+def _is_resumed_by(pending: Restoring, topology: Topology, backups: Mapping[str, Backup]) -> bool:
+    checksums = {name: each.checksum for name, each in backups.items()}
+    is_same_data = all(checksums.get(name) == each.checksum for name, each in pending.groups.items())
+    return is_same_data and pending.topology == topology.name
+
+
+def _plan(home: Home, topology: Topology, backup: Backup, begun: RestoringGroup | None) -> RestoringGroup | None:
+    """Returns None if the group has this backup and has not run since. Raises Conflict if it has other data.
+
+    Args:
+        begun: the plan of the interrupted command.
+    """
     name = backup.head.group
-    if pending and pending.group == name:
-        return True
+    folders = {node.id: home.node_folder(topology, node) / "data" / name for node in topology.members(name)}
     filled = [folder for folder in _group_folders(home, topology, name) if not is_empty(folder)]
+    if begun and (published := _published(home, begun).values()):
+        _check_empty([folder for folder in filled if folder not in published])
+        _check_resumable(name, begun.life, published)
+        return begun
     with reading_under(home.root):
-        is_done = all(is_restored_from(life_of(each), backup.checksum) and not was_started(each) for each in filled)
-    if not is_done:
-        _check_empty(filled)
-    return not filled
+        life = unused_life(backup, filled, list(folders)) if {*filled} == {*folders.values()} else ""
+    if life:
+        echo(f"The group {name} has this backup already, with the group identity {life}.")
+        return None
+    _check_empty(filled)
+    relative = {id: str(folder.relative_to(home.root)) for id, folder in folders.items()}
+    return RestoringGroup(backup.checksum, restored_life(backup.checksum), relative)
 
 
-def _restore_group(home: Home, topology: Topology, backup: Backup, argument: str) -> None:
-    topology_name, name, pending = topology.name, backup.head.group, read_journal(home.root)
-    if pending and (pending.group, pending.topology, pending.checksum) != (name, topology_name, backup.checksum):
-        raise Conflict(f"Another restore has to be finished first. {pending}")
-    members = topology.members(name)
-    folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
-    filled = {id: folder for id, folder in folders.items() if not is_empty(folder)}
-    published = {id for id, folder in filled.items() if pending and life_of(folder) == pending.life}
-    group = _load_again(backup, pending, [folders[id] for id in published])
-    of_others = [folder for folder in _group_folders(home, topology, name) if folder not in folders.values()]
-    others = [folder for folder in of_others if not is_empty(folder)]
-    _check_empty([*others, *(folder for id, folder in filled.items() if id not in published)])
-    remove_temporary_folders(home.root)
-    for folder in folders.values():
-        folder.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    restoring = Restoring(
-        group=name,
-        topology=topology_name,
-        file=argument,
-        checksum=group.backup.checksum,
-        life=group.life,
-        folders={id: str(folder.relative_to(home.root)) for id, folder in folders.items()},
-    )
-    missing = [folder for id, folder in folders.items() if id not in published]
-    _write(group, missing, list(folders), before_publishing=lambda: write_journal(home.root, restoring))
-    remove_journal(home.root)
-    echo(describe_backup(group.backup))
+def _published(home: Home, plan: RestoringGroup) -> dict[str, Path]:
+    """Returns the folders that this restore has completed, by node id."""
+    folders = {id: home.root / path for id, path in plan.folders.items()}
+    return {id: folder for id, folder in folders.items() if life_of(folder) == plan.life}
+
+
+def _check_resumable(name: str, life: str, published: Collection[Path]) -> None:
+    """An old restore derives the next fencing token and message id from the time when it began. If another restore
+    has run since then, clients may already have received these tokens and ids."""
+    with reading_under(next(iter(published))):
+        has_run = any(map(was_started, published))
+    if not has_run and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
+        raise Conflict(
+            f"A restore of the group {name} was interrupted more than a day ago, so it cannot be resumed. "
+            "Run `mufakat restore --abandon`, then restore again."
+        )
+
+
+def _restore_group(home: Home, topology: Topology, backup: Backup, plan: RestoringGroup) -> None:
+    name, published = backup.head.group, _published(home, plan)
+    if missing := [home.root / path for id, path in plan.folders.items() if id not in published]:
+        group = _load(backup, plan.life, is_age_checked=True)
+        for folder in missing:
+            folder.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        _write(group, missing, list(plan.folders))
+    echo(describe_backup(backup))
     echo(RESTORE_EFFECTS[name])
-    if pending:
-        echo(f"The interrupted restore is now finished, with the group identity {group.life}.")
-    echo(f"Restored on {', '.join(folders)}.")
+    echo(f"Restored on {', '.join(plan.folders)}.")
     cluster = home.cluster()
-    later = cluster.added.get(topology_name, ()) if cluster else ()
+    later = cluster.added.get(topology.name, ()) if cluster else ()
     if added := [node.id for node in later if name in node.groups]:
         echo(f"The group has its initial members again. Add {', '.join(added)} again with `mufakat member add`.")
 
@@ -127,37 +163,41 @@ def _group_folders(home: Home, topology: Topology, group: str) -> list[Path]:
 
 def abandon_restore(home: Home) -> None:
     """Undoes an interrupted restore by deleting the data that it has written."""
-    with home.exclusive(), contextlib.ExitStack() as locks:
+    with home.exclusive(), contextlib.ExitStack() as locks, reading_under(home.root):
         _check_down(home)
         pending = read_journal(home.root)
-        if pending is None:
-            remove_temporary_folders(home.root)
-            echo("There is no interrupted restore. Nothing was removed.")
-            return
-        published = {}
-        with reading_under(home.root):
-            for id, path in pending.folders.items():
-                folder = home.root / path
-                if not is_empty(folder) and life_of(folder) == pending.life:
-                    locks.callback(RealFiles().lock(folder / LOCK_NAME).close)
-                    published[id] = folder
-            started = [id for id, folder in published.items() if was_started(folder)]
-            if started:
-                raise Conflict(
-                    f"The restore cannot be abandoned: {', '.join(started)} has already started with the restored "
-                    f"data, and may have acknowledged writes. {pending}"
-                )
-            for folder in map(real, published.values()):
-                # Rename the folder before deleting it, so that no node uses a partly deleted folder. Then create an
-                # empty folder in its place, because a symbolic link may point there.
-                temporary = folder.with_name(folder.name + RESTORING_SUFFIX)
-                publish(folder, temporary)
-                shutil.rmtree(temporary)
-                folder.mkdir(mode=0o700)
-            remove_temporary_folders(home.root)
-            remove_journal(home.root)
-    removed = f"Its data on {', '.join(published)} was removed" if published else "It had written nothing"
-    echo(f"The restore of the group {pending.group} was abandoned. {removed}.")
+        plans = pending.groups.values() if pending else ()
+        published = {folder: id for plan in plans for id, folder in _published(home, plan).items()}
+        for folder in published:
+            locks.callback(RealFiles().lock(folder / LOCK_NAME).close)
+        if started := dict.fromkeys(id for folder, id in published.items() if was_started(folder)):
+            raise Conflict(
+                f"The restore cannot be abandoned: {', '.join(started)} has already started with the restored "
+                f"data, and may have acknowledged writes. {pending}"
+            )
+        for folder in (home.root / path for plan in plans for path in plan.folders.values()):
+            _remove_restored(folder, is_published=folder in published)
+        # A release up to 0.3.0 writes these folders before its journal.
+        for temporary in home.root.glob(f"*/*/data/*{RESTORING_SUFFIX}"):
+            shutil.rmtree(temporary, ignore_errors=True)
+        remove_journal(home.root)
+    if pending is None:
+        echo("There is no interrupted restore. Nothing was removed.")
+        return
+    ids = ", ".join(dict.fromkeys(published.values()))
+    removed = f"Its data on {ids} was removed" if ids else "It had written nothing"
+    echo(f"The restore of {pending.subject} was abandoned. {removed}.")
+
+
+def _remove_restored(folder: Path, *, is_published: bool) -> None:
+    temporary = temporary_of(folder)
+    if is_published:
+        # Rename the folder before deleting it, so that no node uses a partly deleted folder.
+        publish(real(folder), temporary)
+    if temporary.exists():
+        shutil.rmtree(temporary)
+    if folder.is_symlink():
+        real(folder).mkdir(mode=0o700, exist_ok=True)
 
 
 def _check_down(home: Home) -> None:
@@ -165,22 +205,8 @@ def _check_down(home: Home) -> None:
         raise Conflict(
             "A cluster is up. Stop it first: `mufakat down`. If its nodes wait for a backup, add `--node HOST:PORT`."
         )
-
-
-def _load_again(backup: Backup, pending: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
-    """Loads the backup. A resumed restore keeps the group identity from the journal."""
-    if pending is None:
-        return _load(backup)
-    with reading_under(backup.path):
-        has_begun = any(map(was_started, published))
-    if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
-        # Do not resume an old restore. It derives the next fencing token and message id from the time when it began.
-        # If another restore has run since then, clients may already have received these tokens and ids.
-        raise Conflict(
-            f"A restore of the group {pending.group} was interrupted more than a day ago, so it cannot be resumed. "
-            "Run `mufakat restore --abandon`, then restore again."
-        )
-    return _load(backup, pending.life, has_begun=has_begun)
+    if is_wiping(home.root):
+        raise Conflict(UNFINISHED_WIPE)
 
 
 def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", name: str = "") -> None:
@@ -199,15 +225,20 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", na
         raise UsageError(
             f"{file} has several groups. Choose one with `--group`, or restore all into running nodes with `--node`."
         )
-    group = _load(backup, life)
-    folder = data_dir / group.backup.head.group
-    _check_empty([] if is_empty(folder) else [folder])
-    _write(group, [folder], voters)
-    echo(describe_backup(group.backup))
+    folder = data_dir / backup.head.group
+    with reading_under(folder):
+        # The command may have been interrupted after its last change, before it printed the identity.
+        restored = unused_life(backup, [folder], voters)
+    if not restored or life not in ("", restored):
+        group = _load(backup, life)
+        _check_empty([] if is_empty(folder) else [folder])
+        _write(group, [folder], voters)
+        restored = group.life
+    echo(describe_backup(backup))
     echo(RESTORE_EFFECTS[backup.head.group])
-    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {group.life}.")
+    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {restored}.")
     if not life and len(voters) > 1:
-        echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
+        echo(f"Repeat this on the other nodes with `--life {restored}` before you start any node.")
 
 
 def check_backup(file: Path) -> None:
@@ -231,9 +262,9 @@ def verified(file: Path, group: str = "") -> list[Backup]:
     raise UsageError(f"{file} has {', '.join(each.head.group for each in backups)}, but not {group!r}.")
 
 
-def _load(backup: Backup, life: str = "", *, has_begun: bool = False) -> RestorableGroup:
+def _load(backup: Backup, life: str = "", *, is_age_checked: bool = False) -> RestorableGroup:
     with _using(backup.path):
-        return load_backup(backup, life=life, has_begun=has_begun)
+        return load_backup(backup, life=life, is_age_checked=is_age_checked)
 
 
 @contextlib.contextmanager
@@ -249,16 +280,11 @@ def _using(file: Path) -> Iterator[None]:
         raise ClusterError(f"The backup cannot be used: {error}") from error
 
 
-def _write(
-    group: RestorableGroup,
-    folders: Sequence[Path],
-    voters: Sequence[str],
-    before_publishing: Callable[[], None] = lambda: None,
-) -> None:
+def _write(group: RestorableGroup, folders: Sequence[Path], voters: Sequence[str]) -> None:
     try:
         with showing("Writing the data") as progress:
             progress(0, group.backup.size)
-            write_group(group, *folders, voters=voters, before_publishing=before_publishing, progress=progress)
+            write_group(group, *folders, voters=voters, progress=progress)
     except (StorageError, OSError) as error:
         raise ClusterError(
             f"The restore into {', '.join(map(str, folders))} failed: {reason(error)}. Repeat the command to "

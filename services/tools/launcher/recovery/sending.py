@@ -2,20 +2,26 @@
 
     every initial member of the group is empty? ──> send the backup to each ──> all are prepared? ──> restart them
 
-A failure before the last step changes no node. A repeated command continues the last step.
+A failure before the last step changes no node. If the last step has reached a majority, a repeated command only waits
+for the group. If it has reached a minority, the command undoes the restore on these nodes, and begins again.
+
+This module is slow to import, because it loads the services.
 """
 
 from base64 import b64encode
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from mufakat_cli.output import in_bytes
+from mufakat_cli.reports import GroupReport
+from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.group_identity import is_restored_from, restored_life
 from mufakat_server.raft.storage.backup import Backup
+from mufakat_server.services.tools.offline.restore import first_index
 
 from ..errors import ClusterError, Conflict
 from ..inspection.waiting import SLOW_POLL_SECONDS, poll
@@ -64,7 +70,7 @@ def restore_running(
         is_data_allowed: skip a group that has other data. By default, such a group stops the whole restore.
         check_groups: gets the groups that will be sent, before any node changes.
     """
-    members = _wait_for_members(remote, [each.head.group for each in backups], timeout_seconds or WAIT_SECONDS)
+    members = _wait_for_members(remote, backups, timeout_seconds or WAIT_SECONDS)
     restores = []
     for backup in backups:
         group = backup.head.group
@@ -94,20 +100,62 @@ def restore_running(
 
 
 def _wait_for_members(
-    remote: Sequence[NodeClient], groups: Sequence[str], seconds_max: float
+    remote: Sequence[NodeClient], backups: Sequence[Backup], seconds_max: float
 ) -> dict[str, list[Reached]]:
-    """Returns the initial members of each group. The nodes may still be starting."""
+    """Returns the initial members of each group, once no group has its backup on only a minority of them. The nodes
+    may still be starting."""
     with ProgressLine() as line:
         for _ in poll(seconds_max, pause_seconds=SLOW_POLL_SECONDS):
             try:
                 nodes = survey(remote, reach(remote))
-                return {group: _initial_members(nodes, group) for group in groups}
+                members = {each.head.group: _initial_members(nodes, each.head.group) for each in backups}
+                stranded = [(each, node) for each in backups for node in _stranded(each, members[each.head.group])]
+                if not stranded:
+                    return members
+                problem = _undo(*stranded[0])
             except Conflict:
                 raise
             except ClusterError as error:
                 problem = str(error)
-                line.update(f"Waiting. {problem}")
+            line.update(f"Waiting. {problem}")
     raise ClusterError(f"Nothing was restored. {problem}")
+
+
+def _stranded(backup: Backup, members: Sequence[Reached]) -> list[Reached]:
+    """Returns the nodes that have exactly the backup, if they are a minority and all other initial members are empty.
+
+    Raises ClusterError if that depends on a member that does not respond.
+    """
+    group = backup.head.group
+    with_data = [each for each in members if group not in each.report.empty]
+    if not with_data or not all(_has_only(backup, each.report.groups.get(group)) for each in with_data):
+        return []
+    voters = with_data[0].report.groups[group].voters
+    if len(with_data) >= quorum_size(len(voters)):
+        return []
+    _check_responding(voters, [each.report.id for each in members])
+    return with_data
+
+
+def _has_only(backup: Backup, state: GroupReport | None) -> bool:
+    """Returns True if a node's log is a restore of the backup, without any later entry."""
+    if state is None or not is_restored_from(life := state.life or "", backup.checksum):
+        return False
+    return state.last_index == first_index(backup, life)
+
+
+def _undo(backup: Backup, node: Reached) -> str:
+    """Asks a node to restart without the backup. Returns what the command then waits for."""
+    group, id = backup.head.group, node.report.id
+    state = node.report.groups[group]
+    try:
+        node.client.ask("/admin/restore/undo", {"group": group, "life": state.life, "index": state.last_index})
+    except ClusterError as error:
+        raise ClusterError(
+            f"An interrupted restore has left `{group}` on {id}, which cannot remove it: {error} Stop {id}, move "
+            "that folder out of its data directory, and start it."
+        ) from error
+    return f"{id} restarts to undo the interrupted restore of `{group}`."
 
 
 def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
@@ -125,9 +173,13 @@ def _initial_members(nodes: Sequence[Reached], group: str) -> list[Reached]:
     if not hosts:
         raise ClusterError(f"No node of `{group}` responds.")
     ids = sorted(lists.pop())
-    if silent := [id for id in ids if id not in hosts]:
-        raise ClusterError(f"All initial members must confirm that they are empty. No response: {', '.join(silent)}.")
+    _check_responding(ids, hosts)
     return [hosts[id] for id in ids]
+
+
+def _check_responding(ids: Iterable[str], responding: Container[str]) -> None:
+    if silent := [id for id in ids if id not in responding]:
+        raise ClusterError(f"All initial members must confirm that they are empty. No response: {', '.join(silent)}.")
 
 
 def _send(restore: GroupRestore) -> None:
