@@ -48,6 +48,7 @@ FOLDERS = {
     "protocols": ("services/protocols",),
     "faults": ("chaos", "raft", "simulation"),
     "clusters": ("cluster", "deployment", "packaging"),
+    "interruptions": ("interruptions",),
     "monitoring": ("monitoring",),
     "library": ("library", "powershell"),
     "browser": ("browser",),
