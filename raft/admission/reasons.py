@@ -11,7 +11,10 @@ WAYS_OUT = (
     "remaining disk, or `mufakat restore FILE`. To start empty on purpose, stop all nodes and then delete all their "
     "data: `mufakat down --wipe`, `docker compose down --volumes`, or `helm uninstall` and `kubectl delete pvc`"
 )
-GROUP_EXISTS = f"this node has no data, and the group has no leader that could admit it. {WAYS_OUT}"
+GROUP_EXISTS = (
+    f"this node has no data, and the group has no leader that could admit it. {WAYS_OUT}. If `mufakat restore` was "
+    "interrupted, only repeat that command"
+)
 ADMISSION_PENDING = "this node has no data, and waits until the leader admits it"
 NO_LEADER_YET = "this node is waiting to join a group, and no leader has replied yet"
 RELEASE_TOO_OLD = (

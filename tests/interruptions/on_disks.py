@@ -17,6 +17,7 @@ from mufakat_server.services.tools.launcher.home import Record, new_cluster
 from mufakat_server.services.tools.launcher.recovery.backup_archive import verify_all
 from mufakat_server.services.tools.offline.restore import is_empty, life_of
 from tests.cluster.tools import GROUPS, NODES, free_port_offset
+from tests.services.backups import archive_of
 from tests.services.crash_injection import run_until
 from tests.services.disks import write_disk
 from tests.services.payload_disks import QueueDisk, stored_in
@@ -95,6 +96,14 @@ class Restore(OnLocalCluster):
     def set_up(self):
         super().set_up()
         self.command = self.restore
+
+
+class RestoreTwoGroups(Restore):
+    """Without payloads, the command has half as many steps."""
+
+    def set_up(self):
+        super().set_up()
+        self.backup.write_bytes(archive_of(("lock", "cache")))
 
 
 class Abandon(OnLocalCluster):

@@ -1,5 +1,6 @@
 """Scenarios of the commands that change running nodes."""
 
+import re
 from itertools import count
 from unittest.mock import patch
 
@@ -13,6 +14,8 @@ from tests.services.crash_injection import run_until
 
 from .on_disks import remove
 from .scenario import Scenario
+
+ASKS_FOR_RESTORE = re.compile("waits for `mufakat restore|`mufakat restore` was interrupted")
 
 
 class OnCluster(Scenario):
@@ -286,7 +289,7 @@ class RestoreIntoNodes(Scenario):
         def is_explained(group):
             statuses = [*filter(None, map(self.status, self.IDS))]
             why = [each["not_ready"][group] for each in statuses if group in each["not_ready"]]
-            return len(statuses) == len(self.IDS) and (not why or any("`mufakat restore" in each for each in why))
+            return len(statuses) == len(self.IDS) and (not why or any(map(ASKS_FOR_RESTORE.search, why)))
 
         assert {*state.values()} <= {"restarting", "empty", "not ready", "kept"}
         wait_until(lambda: all(map(is_explained, self.groups)))

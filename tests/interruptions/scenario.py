@@ -48,7 +48,7 @@ class Scenario:
 
     def succeed(self, *words) -> str:
         result = self.mufakat(*words)
-        assert result.exit_code == 0, (result.output, result.exception)
+        assert result.exit_code == 0, f"{result.output} {result.exception!r}"
         return result.output
 
     def paths(self) -> set[str]:

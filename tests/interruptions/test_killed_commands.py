@@ -8,6 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from mufakat_server.services.tools.launcher.journals import remove_journal
+from mufakat_server.services.tools.launcher.recovery import restoring, sending
 from tests.cluster.tools import wait_until
 from tests.services.crash_injection import STEPS_MAX, run_until
 
@@ -17,6 +19,7 @@ pytestmark = pytest.mark.long
 
 ON_DISKS = {
     "restore": on_disks.Restore,
+    "restore, two groups": on_disks.RestoreTwoGroups,
     "restore --abandon": on_disks.Abandon,
     "restore --data-dir": on_disks.RestoreOneNode,
     "recover": on_disks.Recover,
@@ -45,17 +48,52 @@ CASES = [
 ]
 
 
-@pytest.mark.nightly_except(*ON_DISKS, "backup --keep")
-@pytest.mark.parametrize(("name", "kind"), CASES)
-def test_a_killed_command_can_be_repeated(name, kind, tmp_path, monkeypatch):
+@pytest.fixture(autouse=True)
+def own_temporary_folder(tmp_path, monkeypatch):
     (tmp_path / "tmp").mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
+
+
+@pytest.mark.nightly_except("restore, two groups", "restore --data-dir", "recover", "down --wipe", "backup --*")
+@pytest.mark.parametrize(("name", "kind"), CASES)
+def test_a_killed_command_can_be_repeated(name, kind, tmp_path):
+    points = kill_at_each_step(kind, tmp_path)
+
+    assert points > 1
+    print(f"\n{name}: {points} kill points")
+
+
+@pytest.mark.nightly
+def test_a_journal_that_ends_with_the_first_group_is_found(tmp_path, monkeypatch):
+    restore_group = restoring._restore_group
+
+    def planted(home, *arguments):
+        restore_group(home, *arguments)
+        remove_journal(home.root)
+
+    monkeypatch.setattr(restoring, "_restore_group", planted)
+
+    with pytest.raises(AssertionError, match="`up` starts a node"):
+        kill_at_each_step(on_disks.RestoreTwoGroups, tmp_path)
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_a_backup_that_stays_on_a_minority_is_found(tmp_path, monkeypatch):
+    monkeypatch.setattr(sending, "_stranded", lambda *_: [])
+
+    with pytest.raises(AssertionError, match="`lock` is not ready"):
+        kill_at_each_step(on_nodes.RestoreAndPowerLoss, tmp_path)
+
+
+def kill_at_each_step(kind, folder):
+    """Returns the number of kill points."""
     with ExitStack() as stack:
-        scenario = kind(tmp_path, stack)
+        scenario = kind(folder, stack)
         scenario.arrange()
         before, paths = scenario.state(), scenario.paths()
         scenario.succeed(*scenario.command)
-        after = wait_until(lambda: [state] if scenario.is_settled(state := scenario.state()) else [])[0]
+        [after] = wait_until(lambda: [state] if scenario.is_settled(state := scenario.state()) else [])
         paths |= scenario.paths()
         assert after != before
 
@@ -66,13 +104,11 @@ def test_a_killed_command_can_be_repeated(name, kind, tmp_path, monkeypatch):
             try:
                 check_run(scenario, run, before, after, paths)
             except BaseException as error:
-                error.add_note(f"`{name}` was killed before step {step}: {run.killed_before or 'its exit'}")
+                error.add_note(f"The command was killed before step {step}: {run.killed_before or 'its exit'}")
                 raise
             if not run.killed_before:
-                break
-
-    assert step > 0
-    print(f"\n{name}: {step + 1} kill points")
+                return step + 1
+    raise AssertionError(f"the command has more than {STEPS_MAX} steps")
 
 
 def check_run(scenario, run, before, after, paths):
@@ -83,7 +119,7 @@ def check_run(scenario, run, before, after, paths):
     repeated = scenario.mufakat(*scenario.command)
 
     is_done = scenario.nothing_to_do and scenario.nothing_to_do in repeated.output
-    assert repeated.exit_code == 0 or is_done, (repeated.output, repeated.exception)
+    assert repeated.exit_code == 0 or is_done, f"{repeated.output} {repeated.exception!r}"
     wait_until(lambda: scenario.state() == after and scenario.paths() <= paths, what=Difference(scenario, paths))
 
 
