@@ -14,6 +14,7 @@ from mufakat_cli.commands import DATA
 from tests.cluster.tools import Cluster, running_cluster, single_node, wait_raised
 from tests.helpers import serving
 from tests.library.adapters import addresses_of
+from tests.library.paths import CallPath
 
 #: Headers that a proxy does not forward, because they apply to one connection.
 HOP_BY_HOP = {hdrs.CONNECTION, hdrs.TRANSFER_ENCODING, hdrs.CONTENT_LENGTH, hdrs.CONTENT_ENCODING, hdrs.HOST}
@@ -111,6 +112,12 @@ async def other(node: str, long_breaker_timeouts: None) -> AsyncIterator[mufakat
     """A second client, which represents another application."""
     async with mufakat.connect(node, name="other") as client:
         yield client
+
+
+@pytest.fixture(params=["async", "blocking"])
+def path(request: pytest.FixtureRequest) -> CallPath:
+    """Each test runs twice: with the asyncio client, and with the blocking sockets of a sync client."""
+    return CallPath(request.param)
 
 
 @pytest.fixture

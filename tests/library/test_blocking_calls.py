@@ -16,13 +16,12 @@ import pytest
 import mufakat.sync
 from mufakat._connection import blocking_pool, blocking_socket, breaker
 from mufakat._connection.blocking_socket import BlockingSocket
-from mufakat.errors import OutcomeUnknown, Refused, Unavailable, VersionMismatch
+from mufakat.errors import OutcomeUnknown, Refused, VersionMismatch
 from tests.cluster.tools import frozen, single_node, wait_until
 from tests.helpers import eventually
 from tests.library.blocking import pool_of, warm_up, without_the_loop
-from tests.library.scripted import NO_LEADER, ScriptedNode
-
-HIT = {"hit": True, "val": 1, "version": 1}
+from tests.library.paths import HIT
+from tests.library.scripted import ScriptedNode
 
 pytestmark = pytest.mark.usefixtures("long_breaker_timeouts")
 
@@ -139,41 +138,17 @@ def test_forked_child_leaves_the_socket_to_its_parent(client, key):
         assert cache.get(key) == -1
 
 
-async def test_lost_write_is_retried_with_its_idempotency_key():
-    async with scripted() as (client, node):
-        putting = in_thread(client.cache().put, "k", 1)
-        first = await node.wait_asked("cache.put")
-
-        await first.socket.close()
-        second = await node.wait_asked("cache.put", 2)
-        await second.answer(version=7)
-
-        assert await putting == 7
-        assert first.options["idempotency_key"] == second.options["idempotency_key"]
-
-
-@pytest.mark.parametrize(("script", "error"), [(NO_LEADER, Unavailable), (None, OutcomeUnknown)])
-async def test_write_reports_whether_it_may_have_run(script, error):
-    async with scripted(cache_put=script) as (client, node):
-        client._client.unbound_calls.seconds = 0.5
-
-        with pytest.raises(error):
-            await in_thread(client.cache().put, "k", 1)
-
-        # An unanswered attempt has used up the whole timeout.
-        assert script is not None or len(node.asked) == 1
-
-
+@pytest.mark.long
 async def test_slow_node_that_answers_pings_gets_the_write_once(monkeypatch):
     for name, seconds in (("CHECK_SECONDS", 0.02), ("PING_SECONDS", 0.02), ("SILENT_SECONDS", 0.5)):
         monkeypatch.setattr(blocking_socket, name, seconds)
     async with scripted() as (client, node):
-        socket = pool_of(client)._idle[-1]
         putting = in_thread(client.cache().put, "k", 1)
         asked = await node.wait_asked("cache.put")
 
         await asked.socket.ping(b"node")
-        await eventually(lambda: socket.waited_s > 0.6)
+        # The node takes longer than the limit for silence.
+        await asyncio.sleep(0.6)
         await asked.answer(version=7)
 
         assert (await putting, len(node.asked)) == (7, 1)

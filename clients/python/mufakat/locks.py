@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 
 from ._arguments import seconds, text
 from ._client_base import ClientBase, Holder
-from ._connection.calls import now_s
+from ._clock import now_s
 from ._hold_checks import RECHECK_SECONDS
 from ._locking.blocks import Blocks, generator_frame
 from ._locking.waiting import wait_for_lock

@@ -4,7 +4,7 @@ import pytest
 
 from mufakat._connection import calls
 from mufakat_server.services.base.replicated.idempotency import ARCHIVE_FULL_TOPIC
-from mufakat_server.services.base.replicated.key_archive import AUTOMATIC_KEEP_MS, AUTOMATIC_PREFIX
+from mufakat_server.services.base.replicated.key_archive import AUTOMATIC_KEEP_MS, AUTOMATIC_PREFIX, KEEP_MS
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
 from mufakat_server.services.queue.replicated.commands import Enqueue, Receive
@@ -96,6 +96,7 @@ def test_the_documented_number_of_keys_fits():
     assert (log.machine.used()[LIMIT] - 160) * 6_000_000 + 160 * 8192 < log.machine.limits.in_force[LIMIT]
 
 
-def test_the_library_ends_its_retries_before_an_automatic_key_expires():
+def test_the_library_ends_its_retries_before_a_key_expires():
     assert calls.AUTOMATIC_PREFIX == AUTOMATIC_PREFIX
     assert calls.AUTOMATIC_SECONDS_MAX * 1000 < AUTOMATIC_KEEP_MS
+    assert calls.KEY_SECONDS_MAX * 1000 < KEEP_MS

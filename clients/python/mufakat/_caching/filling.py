@@ -28,9 +28,9 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from .._client_base import ClientBase
+from .._clock import now_s
 from .._connection.blocking_pool import FirstAttempt
 from .._connection.breaker import ANSWER_SECONDS
-from .._connection.calls import now_s
 from ..errors import MufakatError, OutcomeUnknown, Refused, Unavailable, VersionMismatch
 from ..locks import DRIFT_SHARE
 from .cached_call import CachedCall
@@ -204,7 +204,8 @@ class Filling(Generic[Value]):
 
     async def _poll(self, body: Mapping[str, Any], key: str, first: FirstAttempt | None) -> dict[str, Any]:
         """Sends a read. Reports a miss if it has timed out while the event loop was blocked, as a function may do."""
-        late_s = now_s() + body["wait"] + self._calls.seconds + LATE_SECONDS
+        began_s = now_s() if first is None else first.sent_s
+        late_s = began_s + body["wait"] + self._calls.seconds + LATE_SECONDS
         try:
             undo = partial(self._unused.undo, key)
             return await self._calls.ask("cache.get", body, wait=body["wait"], key=key, undo=undo, first=first)

@@ -14,7 +14,8 @@ import sys
 from functools import partial
 
 from .._client_base import ClientBase, Holder, send_from_thread
-from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls, now_s
+from .._clock import now_s
+from .._connection.calls import RETRY_PAUSE_SECONDS, WAIT_SECONDS_MIN, Calls
 from .._system_threads import original, start_thread
 from ..errors import MufakatError, Refused
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 from msgspec import Struct, field
 
+from .._clock import now_s
 from .._encoding import encode
 from .._system_threads import in_new_thread
 from ..backoff import Backoff
@@ -42,7 +44,9 @@ class FirstAttempt(Struct):
 
     link: WebSocketLink
     key: str | None
-    took_s: float
+    #: The start of the call, by the event loop's clock for its timeout, and by `now_s` for the lifetime of its key.
+    began_s: float
+    sent_s: float
     #: The status and the body of the response, unless the node was `lost`.
     status: int = 0
     body: dict[str, Any] = field(default_factory=dict)
@@ -77,7 +81,7 @@ class BlockingPool:
         except IndexError:
             self._count_unserved()
             return None
-        is_reusable = True
+        is_reusable, began_s, sent_s = True, time.monotonic(), now_s()
         try:
             frame = encode([(REQUEST_ID, operation, body, _Options(timeout_ms(seconds), key))])
             if len(frame) > self._bytes_max:
@@ -87,14 +91,14 @@ class BlockingPool:
             # A read skips this system call, because it is safe to repeat.
             if key is not None and not socket.is_intact():
                 return None
-            status, fields = socket.ask(frame, seconds)
+            status, fields = socket.ask(frame, began_s + seconds)
             is_reusable = True
-            return FirstAttempt(self._link, key, socket.waited_s, status, fields)
+            return FirstAttempt(self._link, key, began_s, sent_s, status, fields)
         except NodeLost as lost:
-            if key is None and socket.waited_s < min(seconds, CHECK_SECONDS):
+            if key is None and time.monotonic() - began_s < min(seconds, CHECK_SECONDS):
                 # A proxy may have closed only this socket. The link can repeat a read, and shows if the node is gone.
                 return None
-            return FirstAttempt(self._link, key, socket.waited_s, lost=lost)
+            return FirstAttempt(self._link, key, began_s, sent_s, lost=lost)
         finally:
             if is_reusable:
                 self._offer(socket)

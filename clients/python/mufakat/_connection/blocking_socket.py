@@ -11,12 +11,12 @@ import select
 import socket
 import ssl
 import sys
+import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from random import Random
 from struct import pack
-from time import monotonic
 from typing import Any
 from urllib.parse import urlsplit
 from weakref import WeakSet
@@ -54,8 +54,6 @@ class BlockingSocket:
         self._wait_ms: Callable[[float], object]
         self._received = bytearray()
         self._fragments: list[bytearray] = []
-        #: The time that the last request has waited. Pauses of this process do not count, so they fail no request.
-        self.waited_s: float = 0.0
         #: False once the socket must get no further request.
         self.is_wanted: bool = True
         _sockets.add(self)
@@ -77,12 +75,13 @@ class BlockingSocket:
             "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": b64encode(os.urandom(16)).decode(),
         }  # fmt: skip
         self._socket.sendall("\r\n".join(["GET /stream HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]).encode())
-        while b"\r\n\r\n" not in self._received and self.waited_s < CONNECT_SECONDS:
+        until_s = time.monotonic() + CONNECT_SECONDS
+        while b"\r\n\r\n" not in self._received and time.monotonic() < until_s:
             self._receive(CHECK_SECONDS)
         head, _, self._received = self._received.partition(b"\r\n\r\n")
         if not head.startswith(b"HTTP/1.1 101"):
             raise self._lost("the WebSocket was not accepted")
-        return self._wait_for_answer(SOCKET_ID, CONNECT_SECONDS)[1]
+        return self._wait_for_answer(SOCKET_ID, until_s)[1]
 
     def is_intact(self) -> bool:
         """Returns False if the other side has closed this idle socket. A request would get an unknown outcome."""
@@ -94,11 +93,10 @@ class BlockingSocket:
             return False
         return True
 
-    def ask(self, frame: bytes, seconds: float) -> tuple[int, dict[str, Any]]:
+    def ask(self, frame: bytes, until_s: float) -> tuple[int, dict[str, Any]]:
         """Sends a frame with one request, and returns the status and the body of the response. Raises `NodeLost`."""
-        self.waited_s = 0.0
         self._send(_TEXT, frame)
-        return self._wait_for_answer(REQUEST_ID, seconds)
+        return self._wait_for_answer(REQUEST_ID, until_s)
 
     def close(self) -> None:
         self.is_wanted = False
@@ -106,18 +104,23 @@ class BlockingSocket:
             self._socket.send(_frame_of(_CLOSE, _NORMAL_CLOSURE))
         self._socket.close()
 
-    def _wait_for_answer(self, expected_id: int, seconds: float) -> tuple[int, dict[str, Any]]:
-        heard_s = self.waited_s
+    def _wait_for_answer(self, expected_id: int, until_s: float) -> tuple[int, dict[str, Any]]:
+        # Silence is a sum of timeouts, because a pause of this process says nothing about the node.
+        silent_s = 0.0
         while not self._received or (message := self._take_message()) is None:
-            if self.waited_s >= seconds:
+            # A response that has arrived during a pause is still read after the deadline.
+            left_s = until_s - time.monotonic()
+            if self._receive(CHECK_SECONDS if left_s > CHECK_SECONDS else max(left_s, 0.0)):
+                silent_s = 0.0
+                continue
+            if left_s <= CHECK_SECONDS:
                 raise NodeLost(f"{self._link.address} did not respond in time")
-            if self._receive(min(CHECK_SECONDS, seconds - self.waited_s)):
-                heard_s = self.waited_s
-            elif not self._link.is_open:
+            if not self._link.is_open:
                 raise self._lost("the connection was closed")
-            elif self.waited_s - heard_s >= SILENT_SECONDS:
+            silent_s += CHECK_SECONDS
+            if silent_s >= SILENT_SECONDS:
                 raise self._lost(f"the node has been silent for {SILENT_SECONDS:.0f} s")
-            elif self.waited_s - heard_s >= PING_SECONDS:
+            if silent_s >= PING_SECONDS:
                 self._send(_PING, b"")
         try:
             ((number, status, body),) = self._read_frame(message)
@@ -135,12 +138,8 @@ class BlockingSocket:
 
     def _receive(self, seconds: float) -> bool:
         """Reads into the buffer. Returns False if nothing arrives in time."""
-        began_s = monotonic()
         if not self._wait_ms(1000 * seconds):
-            self.waited_s += seconds
             return False
-        took_s = monotonic() - began_s
-        self.waited_s += took_s if took_s < seconds else seconds
         try:
             data = self._socket.recv(READ_BYTES)
         except (BlockingIOError, ssl.SSLWantReadError):

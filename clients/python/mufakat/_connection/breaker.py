@@ -19,10 +19,11 @@ from collections.abc import Coroutine, Mapping
 from math import inf
 from typing import Any, TypeVar
 
+from .._clock import now_s
 from ..backoff import Backoff
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from .blocking_pool import FirstAttempt
-from .calls import Calls, now_s
+from .calls import Calls
 from .link import Undo
 from .websocket import CHECK_SECONDS
 
@@ -110,6 +111,9 @@ class Breaker:
         """
         self._check()
         blocks = self._begin_request()
+        if first is not None and now_s() - first.sent_s >= self.attempt_seconds + BLOCKED_SECONDS:
+            # The process was paused during that attempt, for which no timer was running.
+            self._blocks += 1
         try:
             return await self._calls.ask(
                 operation, body, changes=changes, key=key, undo=undo, each=NODE_TIMEOUT_SECONDS, first=first

@@ -7,13 +7,15 @@
     other errors              raise the matching exception
     timeout                   raise OutcomeUnknown if possibly executed, else Unavailable or Overloaded
 
+A call has one deadline, on the event loop's clock. A request that may have been executed is repeated only while the
+cluster stores its key. That limit uses `now_s`, because the event loop's clock may stop while the host is suspended.
+
 The status and the reason of a response decide how it is handled; see docs/clients/http-clients.md.
 """
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import count
@@ -21,6 +23,7 @@ from math import inf
 from secrets import token_hex
 from typing import Any
 
+from .._clock import now_s
 from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 from .blocking_pool import FirstAttempt
@@ -40,16 +43,10 @@ WAIT_SECONDS_MIN = 0.001
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
 #: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
 AUTOMATIC_PREFIX = "~auto."
-#: `ask` uses that prefix only if its retries end within this time. The rest is a margin for delayed requests.
+#: A request with such a key is repeated for at most this long. The rest is a margin for delayed requests.
 AUTOMATIC_SECONDS_MAX = 90.0
-
-#: CLOCK_BOOTTIME on Linux. CLOCK_MONOTONIC_RAW on macOS, where CLOCK_MONOTONIC can step backwards.
-_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
-
-
-def now_s() -> float:
-    """Returns a monotonic time that includes suspension of the host. The event loop's clock may exclude it."""
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+#: The same limit for all other keys.
+KEY_SECONDS_MAX = 570.0
 
 
 @dataclass(slots=True)
@@ -61,6 +58,8 @@ class FailedAttempt:
     is_unknown: bool = False
     #: Delay that the cluster requests before the next attempt.
     pause_s: float = 0.0
+    #: The start of the attempt, by `now_s`.
+    sent_s: float = 0.0
     #: Time that the node took to reject the request.
     took_s: float = 0.0
 
@@ -116,15 +115,16 @@ class Calls:
         if changes and key is None:
             key = self.new_key(wait)
         group = operation.partition(".")[0]
-        until_s = asyncio.get_running_loop().time() + wait + self.seconds
+        began_s = asyncio.get_running_loop().time() if first is None else first.began_s
+        until_s = began_s + wait + self.seconds
         tried: dict[str, Any] | FailedAttempt | None = None
         link = self.nodes.chosen(group)
         self._pending += 1
         try:
             if first is not None:
-                first.is_continued, until_s = True, until_s - first.took_s
+                first.is_continued = True
                 outcome = first.lost or Answer(first.status, first.body)
-                tried = self._result_of(group, first.link, outcome, first.took_s)
+                tried = self._result_of(group, first.link, outcome, first.sent_s)
             elif link is not None and (undo is None or each < self.seconds):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
@@ -187,6 +187,8 @@ class Calls:
     ) -> dict[str, Any]:
         """Retries until a response arrives. At the deadline, cancels the pending request and raises an error."""
         loop = asyncio.get_running_loop()
+        #: From this time on, by `now_s`, the cluster may execute the request a second time.
+        expires_s = inf
         is_unknown = is_in_flight = False
         #: The last response that has reported a lost majority. It explains more than a refused connection.
         no_majority: FailedAttempt | None = None
@@ -195,8 +197,10 @@ class Calls:
                 for attempt in count(1):
                     if tried is not None:
                         is_unknown |= tried.is_unknown
+                        if tried.is_unknown and key is not None:
+                            expires_s = min(expires_s, tried.sent_s + _repeat_seconds(key, body, wait))
                         no_majority = tried if tried.error.reason == "no_quorum" else no_majority
-                        left_s = until_s - loop.time()
+                        left_s = min(until_s - loop.time(), expires_s - now_s())
                         if key is not None and not is_unknown and tried is no_majority:
                             # The deadline would cut off the next response, and so make the outcome unknown.
                             left_s -= tried.took_s + LATE_SECONDS
@@ -209,6 +213,9 @@ class Calls:
                     except Unreachable as error:
                         tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
+                    # The timer above fires only in the next iteration if the process was paused in this one.
+                    if loop.time() >= until_s or now_s() >= expires_s:
+                        break
                     if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
                         # Send only the remaining wait time, so that a failover does not extend the total wait.
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
@@ -235,21 +242,22 @@ class Calls:
         wait: float,
     ) -> dict[str, Any] | FailedAttempt:
         """Sends the request to one node. Returns the response body or a retryable failure. Other errors raise."""
-        began_s = now_s()
+        sent_s = now_s()
         try:
             answer = await link.ask(operation, body, key, seconds, undo, wait)
         except NodeLost as lost:
-            return self.on_lost(group, link, lost)
-        return self._result_of(group, link, answer, now_s() - began_s)
+            return self._result_of(group, link, lost, sent_s)
+        return self._result_of(group, link, answer, sent_s)
 
     def _result_of(
-        self, group: str, link: Link, outcome: Answer | NodeLost, took_s: float
+        self, group: str, link: Link, outcome: Answer | NodeLost, sent_s: float
     ) -> dict[str, Any] | FailedAttempt:
         if isinstance(outcome, NodeLost):
-            return self.on_lost(group, link, outcome)
+            return replace(self.on_lost(group, link, outcome), sent_s=sent_s)
         if outcome.status == 200:
             return outcome.body
-        return replace(self.classify(group, link, outcome), took_s=min(took_s, ANSWER_SECONDS))
+        took_s = min(now_s() - sent_s, ANSWER_SECONDS)
+        return replace(self.classify(group, link, outcome), sent_s=sent_s, took_s=took_s)
 
     def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
         self.nodes.avoid(group, link)
@@ -271,6 +279,13 @@ class Calls:
             known = ", ".join(site[group])
             return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."))
         raise error_of(body)
+
+
+def _repeat_seconds(key: str, body: Mapping[str, Any], wait: float) -> float:
+    """Returns how long after its start a request may be repeated, if it may have been executed."""
+    seconds = AUTOMATIC_SECONDS_MAX if key.startswith(AUTOMATIC_PREFIX) else KEY_SECONDS_MAX
+    # The cluster stores the key of a blocking request only when its wait ends.
+    return seconds + wait if "wait" in body else seconds
 
 
 def _pause_s(attempt: int, tried: FailedAttempt, left_s: float) -> float | None:

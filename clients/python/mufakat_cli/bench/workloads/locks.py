@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from mufakat import Refused
-from mufakat._connection.calls import now_s
+from mufakat._clock import now_s
 
 from ..generator import OperationFailed
 from ..sender import Sender

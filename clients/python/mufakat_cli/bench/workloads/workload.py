@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from mufakat import MufakatError
-from mufakat._connection.calls import now_s
+from mufakat._clock import now_s
 
 from ...connection import ConnectionInfo
 from ..sender import RequestFailed, Sender
