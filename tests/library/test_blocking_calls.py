@@ -4,11 +4,13 @@ import asyncio
 import errno
 import os
 import signal
+import socket
+import ssl
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from socket import create_connection
+from copy import copy
 from unittest.mock import patch
 
 import pytest
@@ -229,7 +231,7 @@ def test_node_keeps_half_of_its_connections_for_others(tmp_path, limit):
     with single_node(tmp_path, **{limit: "20"}) as port, ExitStack() as stack:
         client = stack.enter_context(mufakat.sync.connect(f"127.0.0.1:{port}"))
         for _ in range(9):
-            stack.enter_context(create_connection(("127.0.0.1", port)))
+            stack.enter_context(socket.create_connection(("127.0.0.1", port)))
 
         wait_until(lambda: client.cache().get("k") or pool_of(client)._failures)
 
@@ -247,15 +249,69 @@ def test_write_leaves_a_frozen_node_and_runs_once(running, nodes, key):
         assert client.cache().incr(key) == 2
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGUSR1")
-def test_timeout_error_of_a_signal_handler_reaches_the_caller(client, key):
-    def on_signal(*_):
-        raise TimeoutError(errno.ETIMEDOUT, "mine")
+SOCKET_ERRORS = [
+    TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)),
+    OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH)),
+    ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)),
+    ssl.SSLError("bad record mac"),
+    ssl.SSLEOFError(ssl.SSL_ERROR_EOF, "EOF occurred in violation of protocol"),
+]
 
+
+def fail_in(client, method, error):
+    """Makes a method of the client's next blocking socket raise `error`."""
+
+    class Failing(socket.socket):
+        pass
+
+    def fail(*_):
+        raise copy(error)
+
+    setattr(Failing, method, fail)
+    blocking = pool_of(client)._idle[-1]
+    blocking._socket = Failing(fileno=blocking._socket.detach())
+    return blocking
+
+
+@pytest.mark.parametrize("method", ["sendall", "recv"])
+@pytest.mark.parametrize("error", SOCKET_ERRORS, ids=lambda error: type(error).__name__)
+def test_error_of_the_socket_is_retried(client, key, method, error):
+    blocking = fail_in(client, method, error)
+
+    assert client.cache().incr(key) == client.cache().get(key) == 1
+    assert blocking._socket.fileno() == -1
+
+
+def test_error_of_an_idle_socket_does_not_reach_the_caller(client, key):
+    blocking = fail_in(client, "recv", SOCKET_ERRORS[0])
+    blocking._wait_ms = lambda _: True
+
+    assert client.cache().incr(key) == 1
+    assert blocking._socket.fileno() == -1
+
+
+def test_exception_that_another_thread_injects_reaches_the_caller(client, key):
+    """`PyThreadState_SetAsyncExc` takes only a class."""
+    fail_in(client, "recv", TimeoutError)
+
+    with pytest.raises(TimeoutError):
+        client.cache().get(key)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGUSR1")
+@pytest.mark.parametrize("error", [*SOCKET_ERRORS[:3], RuntimeError("late")], ids=lambda error: type(error).__name__)
+def test_error_of_a_signal_handler_reaches_the_caller(client, key, error):
+    error = copy(error)
+
+    def on_signal(*_):
+        raise error
+
+    pool_of(client)._idle[-1]._wait_ms = lambda _: signal.raise_signal(signal.SIGUSR1)
     before = signal.signal(signal.SIGUSR1, on_signal)
     try:
-        sending = patch.object(blocking_socket, "_frame_of", lambda *_: signal.raise_signal(signal.SIGUSR1))
-        with sending, pytest.raises(TimeoutError, match="mine"):
+        with pytest.raises(type(error)) as caught:
             client.cache().get(key)
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+    assert caught.value is error

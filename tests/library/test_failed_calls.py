@@ -1,7 +1,10 @@
 """Tests that retries, deadlines and errors are the same on each path that a call can take."""
 
 import asyncio
+import ctypes
 import signal
+import socket
+import struct
 import sys
 import time
 
@@ -10,6 +13,7 @@ import pytest
 from mufakat._connection import calls
 from mufakat._connection.calls import AUTOMATIC_PREFIX
 from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable, VersionMismatch
+from tests.library.blocking import pool_of
 from tests.library.paths import HIT
 from tests.library.scripted import NO_LEADER, ScriptedNode, scripted
 
@@ -118,6 +122,38 @@ async def test_lost_write_is_retried_with_the_same_key(path):
         await (await node.wait_asked("cache.put")).socket.close()
 
         assert await putting == 7
+        first, second = keys_of(node)
+        assert first == second
+
+
+@pytest.mark.parametrize("text", ["<h1>", "[[1]]", "[[1, 200, " + '{"a":' * 100_000], ids=["html", "short", "deep"])
+async def test_unreadable_response_counts_as_a_lost_connection(path, text):
+    async with path.scripted(cache_put=in_turn(None, STORED)) as (client, node):
+        putting = asyncio.create_task(client.cache().put("k", 1))
+
+        await (await node.wait_asked("cache.put")).socket.send_str(text + "1" + "}" * text.count("{") + "]]")
+
+        assert (await putting, len(node.asked)) == (7, 2)
+
+
+def drop_incoming_packets(connection):
+    """Makes the kernel fail the socket with ETIMEDOUT after its next request, which still arrives."""
+    so_attach_filter, return_0 = 26, ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1)
+    connection.setsockopt(socket.SOL_SOCKET, so_attach_filter, struct.pack("HP", 1, ctypes.addressof(return_0)))
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a socket filter")
+async def test_timeout_of_the_kernel_counts_as_a_lost_connection(path):
+    async with path.scripted(timeout=10, cache_put=STORED) as (client, node):
+        if path.name == "blocking":
+            drop_incoming_packets(pool_of(client.wrapped)._idle[-1]._socket)
+        else:
+            drop_incoming_packets(client.calls.nodes.chosen("cache")._socket.get_extra_info("socket"))
+
+        assert await client.cache().put("k", 1) == 7
+
         first, second = keys_of(node)
         assert first == second
 

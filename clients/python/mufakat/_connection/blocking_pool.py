@@ -21,7 +21,7 @@ from .._system_threads import in_new_thread
 from ..backoff import Backoff
 from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
 from .ca_file import CaFile
-from .link import NodeLost, Reader, timeout_ms
+from .link import CONNECTION_ERRORS, DECODING_ERRORS, NodeLost, Reader, timeout_ms
 from .websocket import CHECK_SECONDS, WebSocketLink
 
 #: Maximum number of sockets beside one link. Further threads share the link.
@@ -140,7 +140,7 @@ class BlockingPool:
             await in_new_thread(lambda: self._open(socket), "mufakat connects")
             self._is_opening, self._failures = False, 0
             await self._link.wait_closed(LIFE_SECONDS)
-        except (OSError, ValueError, RuntimeError, NodeLost):
+        except (*CONNECTION_ERRORS, *DECODING_ERRORS, NodeLost):
             self._failures += 1
             await self._link.wait_closed(BETWEEN_FAILURES.delay(self._failures))
             self._is_opening = False

@@ -14,17 +14,15 @@ import sys
 import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from random import Random
 from struct import pack
+from traceback import walk_tb
 from typing import Any
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
-import msgspec
-
 from .ca_file import CaFile
-from .link import NodeLost, Reader
+from .link import CONNECTION_ERRORS, DECODING_ERRORS, NodeLost, Reader
 from .websocket import CHECK_SECONDS, CONNECT_SECONDS, PING_SECONDS, SILENT_SECONDS, SOCKET_ID, WebSocketLink
 
 #: Only one request is pending, so all have the same id.
@@ -91,18 +89,30 @@ class BlockingSocket:
                     return False
         except NodeLost:
             return False
+        except CONNECTION_ERRORS as error:
+            if self._is_foreign(error):
+                raise
+            return False
         return True
 
     def ask(self, frame: bytes, until_s: float) -> tuple[int, dict[str, Any]]:
         """Sends a frame with one request, and returns the status and the body of the response. Raises `NodeLost`."""
-        self._send(_TEXT, frame)
-        return self._wait_for_answer(REQUEST_ID, until_s)
+        try:
+            self._send(_TEXT, frame)
+            return self._wait_for_answer(REQUEST_ID, until_s)
+        except CONNECTION_ERRORS as error:
+            if self._is_foreign(error):
+                raise
+            raise self._lost(f"the connection broke: {error}") from None
 
     def close(self) -> None:
         self.is_wanted = False
-        with suppress(OSError):
-            self._socket.send(_frame_of(_CLOSE, _NORMAL_CLOSURE))
-        self._socket.close()
+        try:
+            with self._socket:
+                self._send(_CLOSE, _NORMAL_CLOSURE)
+        except OSError as error:
+            if self._is_foreign(error):
+                raise
 
     def _wait_for_answer(self, expected_id: int, until_s: float) -> tuple[int, dict[str, Any]]:
         # Silence is a sum of timeouts, because a pause of this process says nothing about the node.
@@ -124,17 +134,14 @@ class BlockingSocket:
                 self._send(_PING, b"")
         try:
             ((number, status, body),) = self._read_frame(message)
-        except (ValueError, msgspec.DecodeError) as error:
+        except DECODING_ERRORS as error:
             raise self._lost(f"the connection broke: {error}") from error
         if number != expected_id:
             raise self._lost("the node has rejected the frame")
         return status, body
 
     def _send(self, opcode: int, payload: bytes) -> None:
-        try:
-            self._socket.sendall(_frame_of(opcode, payload))
-        except OSError as error:
-            raise self._translated(error) from None
+        self._socket.sendall(_frame_of(opcode, payload))
 
     def _receive(self, seconds: float) -> bool:
         """Reads into the buffer. Returns False if nothing arrives in time."""
@@ -144,8 +151,6 @@ class BlockingSocket:
             data = self._socket.recv(READ_BYTES)
         except (BlockingIOError, ssl.SSLWantReadError):
             return True
-        except OSError as error:
-            raise self._translated(error) from None
         if not data:
             raise self._lost("the node closed the connection")
         self._received += data
@@ -175,10 +180,15 @@ class BlockingSocket:
                 raise self._lost("the node closed the connection")
         return None
 
-    def _translated(self, error: OSError) -> Exception:
-        # A socket that never waits raises neither of these. They come from a signal handler of the program.
-        is_foreign = error.errno is None or isinstance(error, TimeoutError)
-        return error if is_foreign else self._lost(f"the connection broke: {error}")
+    def _is_foreign(self, error: Exception) -> bool:
+        """Returns True if the program has raised the error to interrupt this thread. The caller must get it.
+
+        The class shows nothing, because both the kernel and a signal handler may raise `TimeoutError`. But a handler
+        adds its own frame to the traceback, and `PyThreadState_SetAsyncExc` raises an exception without arguments.
+        """
+        *_, (frame, _) = walk_tb(error.__traceback__)
+        modules = {__name__, *(each.__module__ for each in type(self._socket).__mro__)}
+        return frame.f_globals.get("__name__") not in modules or not error.args
 
     def _lost(self, why: str) -> NodeLost:
         return NodeLost(f"{self._link.address}: {why}")

@@ -16,13 +16,18 @@ from decimal import Decimal
 from typing import Any, NamedTuple, cast
 
 import msgspec
-from aiohttp import ClientConnectorError, ClientSSLError
+from aiohttp import ClientConnectorError, ClientError, ClientSSLError
 
 #: A request may have a `wait`: the seconds that it may block in the cluster, for example for a lock. A node that does
 #: not know the client's timeout responds within 1.8 s plus `wait`. It counts as lost after this time plus `wait`.
 ANSWER_SECONDS = 3.0
 #: The largest timeout that a node accepts.
 TIMEOUT_MS_MAX = 10**15 - 1
+
+#: These errors of an open connection mean that it is lost. `OSError` includes TLS errors and the kernel's ETIMEDOUT.
+CONNECTION_ERRORS = (OSError, ClientError, RuntimeError)
+#: These errors mean that a response is unreadable. Its connection then counts as lost.
+DECODING_ERRORS = (ValueError, RecursionError, msgspec.DecodeError)
 
 #: The fix for each of OpenSSL's X509_V_ERR codes that another CA file would not solve.
 _CERTIFICATE_ADVICE = {

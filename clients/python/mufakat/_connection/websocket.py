@@ -31,6 +31,8 @@ from .._encoding import encode
 from .http import read_health
 from .link import (
     ANSWER_SECONDS,
+    CONNECTION_ERRORS,
+    DECODING_ERRORS,
     TIMEOUT_MS_MAX,
     Answer,
     Ended,
@@ -296,7 +298,7 @@ class WebSocketLink:
     async def _write_frame(self, frame: bytes) -> None:
         try:
             await self._socket.send_frame(frame, WSMsgType.TEXT)
-        except (ConnectionError, ClientError, RuntimeError) as error:
+        except CONNECTION_ERRORS as error:
             self._end(f"the connection broke: {error}")
 
     def _take_frame(self) -> bytes:
@@ -325,7 +327,7 @@ class WebSocketLink:
                     await self._socket.pong(message.data)
                 elif message.type is not WSMsgType.PONG:
                     break
-        except (ConnectionError, ClientError, RuntimeError, ValueError, msgspec.DecodeError) as error:
+        except (*CONNECTION_ERRORS, *DECODING_ERRORS) as error:
             why = f"the connection broke: {error}"
         finally:
             self._end(why)
@@ -408,7 +410,7 @@ class WebSocketLink:
     async def _ping(self) -> None:
         try:
             await self._socket.ping()
-        except (ConnectionError, ClientError, RuntimeError) as error:
+        except CONNECTION_ERRORS as error:
             self._end(f"the connection broke: {error}")
         finally:
             self._writing = None
