@@ -18,7 +18,7 @@ import pytest
 import mufakat.sync
 from mufakat._connection import blocking_pool, blocking_socket, breaker
 from mufakat._connection.blocking_socket import BlockingSocket
-from mufakat.errors import OutcomeUnknown, Refused, VersionMismatch
+from mufakat.errors import OutcomeUnknown, Refused, Unavailable, VersionMismatch
 from tests.cluster.tools import frozen, single_node, wait_until
 from tests.helpers import eventually
 from tests.library.blocking import pool_of, warm_up, without_the_loop
@@ -176,16 +176,18 @@ async def test_read_on_a_closed_socket_does_not_blame_the_node():
             assert await in_thread(client.cache().get, "k") == 1
 
 
-async def test_closing_the_client_ends_a_waiting_write():
+@pytest.mark.parametrize(("status", "error"), [(503, Unavailable), (504, OutcomeUnknown)])
+async def test_response_after_the_close_of_the_client_shows_the_outcome(monkeypatch, status, error):
+    monkeypatch.setattr(blocking_socket, "CHECK_SECONDS", 5)
     async with scripted() as (client, node):
         putting = in_thread(client.cache().put, "k", 1)
         asked = await node.wait_asked("cache.put")
 
         await in_thread(client.close)
+        await asked.answer(status, reason="", detail="")
 
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(error):
             await putting
-        await eventually(lambda: asked.socket.closed)
 
 
 async def test_miss_uses_the_fill_lease_of_its_only_read():

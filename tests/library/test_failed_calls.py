@@ -13,6 +13,7 @@ import pytest
 from mufakat._connection import calls
 from mufakat._connection.calls import AUTOMATIC_PREFIX
 from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable, VersionMismatch
+from tests.helpers import eventually
 from tests.library.blocking import pool_of
 from tests.library.paths import HIT
 from tests.library.scripted import NO_LEADER, ScriptedNode, scripted
@@ -156,6 +157,27 @@ async def test_timeout_of_the_kernel_counts_as_a_lost_connection(path):
 
         first, second = keys_of(node)
         assert first == second
+
+
+@pytest.mark.parametrize("path", ["async", "sync", "blocking"], indirect=True)
+@pytest.mark.parametrize(
+    ("response", "error"),
+    [(NO_LEADER, Unavailable), (UNKNOWN, OutcomeUnknown), (None, OutcomeUnknown)],
+    ids=["503", "504", "none"],
+)
+async def test_closing_the_client_ends_a_write_with_its_outcome(path, monkeypatch, response, error):
+    pauses = []
+    monkeypatch.setattr(calls, "_pause_s", lambda *_: pauses.append(60) or 60)
+    async with path.scripted(timeout=600, cache_put=response) as (client, node):
+        putting = asyncio.create_task(client.cache().put("k", 1))
+        asked = await node.wait_asked("cache.put")
+        await eventually(lambda: pauses or response is None)
+
+        await client.close()
+
+        with pytest.raises(error):
+            await asyncio.wait_for(putting, 20)
+        await eventually(lambda: asked.socket.closed)
 
 
 # Deadlines and the lifetime of keys

@@ -41,6 +41,8 @@ WAIT_SECONDS_MIN = 0.001
 #: A retry of these operations may have a shorter `wait` than the first attempt. For other operations, the cluster
 #: rejects a changed body under the same idempotency key (`idempotency_key_reused`).
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
+#: After a response with one of these statuses, the request may have been executed.
+UNKNOWN_STATUSES = (499, 500, 504)
 #: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
 AUTOMATIC_PREFIX = "~auto."
 #: A request with such a key is repeated for at most this long. The rest is a margin for delayed requests.
@@ -205,9 +207,12 @@ class Calls:
                             # The deadline would cut off the next response, and so make the outcome unknown.
                             left_s -= tried.took_s + LATE_SECONDS
                         pause_s = _pause_s(attempt, tried, left_s)
-                        if pause_s is None or self.nodes.is_closed or tried.error.reason in final:
+                        if pause_s is None or tried.error.reason in final:
                             break
-                        await asyncio.sleep(pause_s)
+                        # A sync client cancels the calls that outlast its close, which would hide their outcome.
+                        await self.nodes.wait_closed(pause_s)
+                        if self.nodes.is_closed:
+                            break
                     try:
                         link = self.nodes.chosen(group) or await self.nodes.find(group)
                     except Unreachable as error:
@@ -269,9 +274,9 @@ class Calls:
         if status in (408, 429):
             pause_s = float(body.get("retry_after_s", 1))
             return FailedAttempt(error_of(body), pause_s=pause_s)
-        if status in (499, 500, 503, 504):
+        if (is_unknown := status in UNKNOWN_STATUSES) or status == 503:
             self.nodes.avoid(group, link)
-            return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
+            return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=is_unknown)
         site = {group: body.get("addresses", ())}
         if status == 404 and body.get("group") == group and self.nodes.learn(link, site):
             # This node does not host the group, but it has listed the nodes that do. Retry on those nodes. If they

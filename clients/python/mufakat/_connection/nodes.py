@@ -101,6 +101,7 @@ class Nodes:
         #: The task that moves each group away from its sick node.
         self._moving: dict[str, asyncio.Task[None]] = {}
         self.is_closed: bool = False
+        self._closed = asyncio.Event()
 
     @property
     def learned(self) -> dict[str, str | None]:
@@ -173,8 +174,14 @@ class Nodes:
         if late := [each for link in links if isinstance(link, WebSocketLink) for each in link.late]:
             await asyncio.wait(late, timeout=seconds)
 
+    async def wait_closed(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._closed.wait()
+
     async def close(self) -> None:
         self.is_closed = True
+        self._closed.set()
         if self._on_lost is not None:
             self._on_lost()
         connecting = [node.connecting for node in self._nodes.values() if node.connecting is not None]

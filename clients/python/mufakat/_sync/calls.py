@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from .._client_base import ClientBase
 from .._connection.blocking_pool import FirstAttempt
-from .._connection.calls import outcome_unknown
+from .._connection.calls import UNKNOWN_STATUSES, outcome_unknown
 from .._system_threads import has_green_sockets
 from .._threads import Portal
 from ..errors import Unavailable
@@ -49,8 +49,8 @@ class BlockingCalls:
         try:
             return self._portal.run(go_on())
         except Unavailable:
-            if changes and first is not None and (first.lost or not first.is_continued):
-                # The client was closed during the attempt.
+            if changes and first is not None and (first.lost or first.status in UNKNOWN_STATUSES):
+                # The client was closed, so its event loop could not continue the call.
                 raise outcome_unknown(operation) from None
             raise
 
