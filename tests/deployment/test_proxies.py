@@ -21,12 +21,14 @@ from botocore.config import Config
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+import mufakat.sync
 from mufakat_server.services.base.api.operation import Kind
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.chaos.clients.campaign import PAUSE_SECONDS_MAX, stop
 from tests.chaos.clients.programs import documented_file
 from tests.chaos.clients.proxies import NGINX_FILE, PROXIES, Proxy, running_proxy
 from tests.cluster.tools import NODES, Cluster, call, frozen, running_cluster, wait_raised, wait_until
+from tests.library.blocking import pool_of, warm_up, without_the_loop
 
 TOKEN = "and-this-as-well"
 AUTHORIZED = {"Authorization": f"Bearer {TOKEN}"}
@@ -145,6 +147,17 @@ async def test_waits_and_streams_outlast_silence_and_a_wait_ends_with_its_client
 
         assert (await stream.receive_json())[0][:2] == [1, 200]
         assert (await waiting)["ok"]
+
+
+@with_nodes
+def test_busy_sync_client_calls_from_its_own_thread(proxy, name):
+    """Both proxies choose the node with the fewest connections, which is not the node of the client's link."""
+    with mufakat.sync.connect(proxy.url, token=TOKEN, ca=proxy.certificate) as client:
+        warm_up(client)
+
+        with without_the_loop(client):
+            assert client.cache().incr(name) == client.cache().get(name) == 1
+        assert not pool_of(client)._idle[0].implicates_link
 
 
 @with_nodes

@@ -17,13 +17,13 @@ import pytest
 
 import mufakat.sync
 from mufakat._connection import blocking_pool, blocking_socket, breaker
-from mufakat._connection.blocking_socket import BlockingSocket
+from mufakat._connection.blocking_socket import REQUEST_ID, BlockingSocket
 from mufakat.errors import OutcomeUnknown, Refused, Unavailable, VersionMismatch
 from tests.cluster.tools import frozen, single_node, wait_until
 from tests.helpers import eventually
 from tests.library.blocking import pool_of, warm_up, without_the_loop
 from tests.library.paths import HIT
-from tests.library.scripted import ScriptedNode
+from tests.library.scripted import NO_LEADER, ScriptedNode
 
 pytestmark = pytest.mark.usefixtures("long_breaker_timeouts")
 
@@ -36,18 +36,26 @@ def client(node):
 
 
 @asynccontextmanager
-async def scripted(timeout=10, **script):
+async def scripted(timeout=10, *, is_balanced=False, **script):
+    """With `is_balanced`, the blocking socket reaches another node than the link, as behind a load balancer."""
     node = ScriptedNode(cache_get=HIT)
-    node.greeting = {"crowded": False}
+    node.cluster, node.greeting = "ours", {"crowded": False}
     await node.start()
     client = mufakat.sync.connect(node.address, timeout=timeout)
     try:
+        if is_balanced:
+            await asyncio.to_thread(client.cache().get, "connect")
+            node.greeting["node"] = "another"
         await asyncio.to_thread(warm_up, client)
         node.script, node.asked = node.script | script, []
         yield client, node
     finally:
         await asyncio.to_thread(client.close)
         await node.close()
+
+
+def is_avoided(client, node):
+    return client._client.unbound_calls.nodes._nodes[node.address].avoided_until_s > 0
 
 
 def in_thread(function, *arguments):
@@ -172,8 +180,46 @@ async def test_read_on_a_closed_socket_does_not_blame_the_node():
         node.asked[0].socket._req.transport.abort()
         await eventually(lambda: pool_of(client)._idle[-1]._wait_ms(0))
 
-        with patch.object(client._client.unbound_calls.nodes, "avoid", side_effect=AssertionError):
+        assert await in_thread(client.cache().get, "k") == 1
+        assert not is_avoided(client, node)
+
+
+async def test_socket_to_another_node_behind_a_load_balancer_is_used():
+    async with scripted(is_balanced=True) as (client, _):
+        with without_the_loop(client):
             assert await in_thread(client.cache().get, "k") == 1
+
+
+@pytest.mark.parametrize("is_balanced", [False, True])
+@pytest.mark.parametrize("response", [NO_LEADER, None], ids=["503", "silence"])
+async def test_failure_counts_against_the_node_that_the_socket_has_reached(monkeypatch, is_balanced, response):
+    def put(asked):
+        return response if asked.number == REQUEST_ID else {"version": 7}
+
+    async with scripted(is_balanced=is_balanced, cache_put=put) as (client, node):
+        (used,) = pool_of(client)._idle
+        if response is None:
+            monkeypatch.setattr(blocking_socket, "CHECK_SECONDS", 0.02)
+            monkeypatch.setattr(blocking_socket, "SILENT_SECONDS", 0.02)
+
+        assert await in_thread(client.cache().put, "k", 1) == 7
+
+        assert is_avoided(client, node) != is_balanced
+        assert (used in pool_of(client)._idle) == (response is not None and not is_balanced)
+
+
+@pytest.mark.parametrize("is_batched", [False, True])
+async def test_socket_delivers_its_response_and_then_leaves_a_sick_node(is_batched):
+    async with scripted(is_balanced=True) as (client, node):
+        putting = in_thread(client.cache().put, "k", 1)
+        asked = await node.wait_asked("cache.put")
+        notice, response = [0, 100, {"sick": "slow_network"}], [asked.number, 200, {"version": 7}]
+
+        for frame in [[response, notice]] if is_batched else [[notice], [response]]:
+            await asked.socket.send_json(frame)
+
+        assert (await putting, len(node.asked), asked.socket._req.query["notices"]) == (7, 1, "1")
+        await eventually(lambda: asked.socket.closed)
 
 
 @pytest.mark.parametrize(("status", "error"), [(503, Unavailable), (504, OutcomeUnknown)])
@@ -214,13 +260,31 @@ async def test_cached_function_does_not_wait_for_a_hung_node(monkeypatch):
         node.script["cache_get"] = HIT
 
 
-@pytest.mark.parametrize("greeting", [{"crowded": True}, {"node": "another"}])
-async def test_socket_expires_and_an_unsuitable_node_gets_no_new_one(monkeypatch, greeting):
+@pytest.mark.long
+async def test_socket_expires(monkeypatch):
     monkeypatch.setattr(blocking_pool, "LIFE_SECONDS", 0.3)
+    async with scripted() as (client, _):
+        await eventually(lambda: not pool_of(client)._keepers)
+
+        assert not pool_of(client)._idle
+
+
+@pytest.mark.parametrize(
+    "greeting",
+    [
+        {"crowded": True},
+        {"sick": "slow_network"},
+        {"cluster": "another"},
+        {"groups": ["lock"]},
+        {"limits": {"frame_bytes": 1000}},
+    ],
+    ids=lambda greeting: next(iter(greeting)),
+)
+async def test_unsuitable_node_gets_no_socket(greeting):
     async with scripted() as (client, node):
         pool = pool_of(client)
         node.greeting |= greeting
-        await eventually(lambda: not pool._keepers)
+        pool.retire(*pool._idle)
 
         while not pool._failures:
             assert await in_thread(client.cache().get, "k") == 1

@@ -22,7 +22,7 @@ from ..backoff import Backoff
 from .blocking_socket import REQUEST_BYTES_MAX, REQUEST_ID, BlockingSocket
 from .ca_file import CaFile
 from .link import CONNECTION_ERRORS, DECODING_ERRORS, NodeLost, Reader, timeout_ms
-from .websocket import CHECK_SECONDS, WebSocketLink
+from .websocket import WebSocketLink
 
 #: Maximum number of sockets beside one link. Further threads share the link.
 SOCKETS_MAX = 4
@@ -42,7 +42,7 @@ class _Options(Struct, omit_defaults=True):
 class FirstAttempt(Struct):
     """An attempt that the caller's thread has made. `Calls.ask` can continue the call from there."""
 
-    link: WebSocketLink
+    socket: BlockingSocket
     key: str | None
     #: The start of the call, by the event loop's clock for its timeout, and by `now_s` for the lifetime of its key.
     began_s: float
@@ -93,12 +93,9 @@ class BlockingPool:
                 return None
             status, fields = socket.ask(frame, began_s + seconds)
             is_reusable = True
-            return FirstAttempt(self._link, key, began_s, sent_s, status, fields)
+            return FirstAttempt(socket, key, began_s, sent_s, status, fields)
         except NodeLost as lost:
-            if key is None and time.monotonic() - began_s < min(seconds, CHECK_SECONDS):
-                # A proxy may have closed only this socket. The link can repeat a read, and shows if the node is gone.
-                return None
-            return FirstAttempt(self._link, key, began_s, sent_s, lost=lost)
+            return FirstAttempt(socket, key, began_s, sent_s, lost=lost)
         finally:
             if is_reusable:
                 self._offer(socket)
@@ -108,9 +105,9 @@ class BlockingPool:
     def _offer(self, socket: BlockingSocket) -> None:
         self._idle.append(socket)
         if not socket.is_wanted:
-            self._retire(socket)
+            self.retire(socket)
 
-    def _retire(self, socket: BlockingSocket) -> None:
+    def retire(self, socket: BlockingSocket) -> None:
         """Closes the socket if it is idle. Otherwise the next `_offer` does."""
         socket.is_wanted = False
         with suppress(ValueError):
@@ -146,17 +143,23 @@ class BlockingPool:
             self._is_opening = False
         finally:
             if socket is not None:
-                self._retire(socket)
+                self.retire(socket)
 
     def _open(self, socket: BlockingSocket) -> None:
-        link = self._link
         try:
-            greeting = socket.open(self._headers, self._trust)
-            # A load balancer may choose another node, whose health and groups the link does not report.
-            is_same = greeting.get("node") == link.node and link.cluster in (None, greeting.get("cluster"))
-            if not is_same or greeting.get("crowded", True):
-                raise NodeLost(f"{link.address} leads to another node, or has no connection to spare")
+            if not self._is_suitable(socket.open(self._headers, self._trust)):
+                raise NodeLost(f"{socket.address} leads to an unsuitable node")
         except BaseException:
             socket.close()
             raise
         self._offer(socket)
+
+    def _is_suitable(self, greeting: Mapping[str, Any]) -> bool:
+        """Returns True if the node can serve the link's calls. A load balancer may choose any node."""
+        return (
+            self._link.cluster in (None, greeting.get("cluster"))
+            and self._link.groups.issubset(greeting.get("groups", ()))
+            and greeting.get("limits", {}).get("frame_bytes", 0) >= self._bytes_max
+            and not greeting.get("sick")
+            and not greeting.get("crowded", True)
+        )

@@ -43,10 +43,15 @@ _random = Random()
 
 
 class BlockingSocket:
-    """A further connection to the server of `link`. After an exception of any method, it must be closed."""
+    """A further connection to the server of `link`. After an exception of any method, it must be closed.
+
+    If that server is a load balancer, the socket may lead to another node than the link.
+    """
 
     def __init__(self, link: WebSocketLink, reader: Reader) -> None:
         self._link = link
+        self.address: str = link.address
+        self.cluster: str | None = link.cluster
         self._read_frame = reader.frame
         self._socket = socket.socket(socket.AF_INET6 if ":" in link.peer[0] else socket.AF_INET)
         self._wait_ms: Callable[[float], object]
@@ -54,6 +59,8 @@ class BlockingSocket:
         self._fragments: list[bytearray] = []
         #: False once the socket must get no further request.
         self.is_wanted: bool = True
+        #: True if a failure of this socket shows that the link's node has failed.
+        self.implicates_link: bool = False
         _sockets.add(self)
 
     def open(self, headers: Mapping[str, str], trust: CaFile | None) -> dict[str, Any]:
@@ -72,17 +79,20 @@ class BlockingSocket:
             **headers, "Host": url.netloc.rpartition("@")[2], "Connection": "Upgrade", "Upgrade": "websocket",
             "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": b64encode(os.urandom(16)).decode(),
         }  # fmt: skip
-        self._socket.sendall("\r\n".join(["GET /stream HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]).encode())
+        request = ["GET /stream?notices=1 HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]
+        self._socket.sendall("\r\n".join(request).encode())
         until_s = time.monotonic() + CONNECT_SECONDS
         while b"\r\n\r\n" not in self._received and time.monotonic() < until_s:
             self._receive(CHECK_SECONDS)
         head, _, self._received = self._received.partition(b"\r\n\r\n")
         if not head.startswith(b"HTTP/1.1 101"):
             raise self._lost("the WebSocket was not accepted")
-        return self._wait_for_answer(SOCKET_ID, until_s)[1]
+        greeting = self._wait_for_answer(SOCKET_ID, until_s)[1]
+        self.implicates_link = greeting.get("node") == link.node
+        return greeting
 
     def is_intact(self) -> bool:
-        """Returns False if the other side has closed this idle socket. A request would get an unknown outcome."""
+        """Returns False if this idle socket was closed, which would make an outcome unknown, or its node is sick."""
         try:
             while self._wait_ms(0) and self._receive(0):
                 if self._take_message() is not None:
@@ -103,7 +113,7 @@ class BlockingSocket:
         except CONNECTION_ERRORS as error:
             if self._is_foreign(error):
                 raise
-            raise self._lost(f"the connection broke: {error}") from None
+            raise self._broken(f"the connection broke: {error}") from None
 
     def close(self) -> None:
         self.is_wanted = False
@@ -115,6 +125,23 @@ class BlockingSocket:
                 raise
 
     def _wait_for_answer(self, expected_id: int, until_s: float) -> tuple[int, dict[str, Any]]:
+        answer = None
+        while answer is None:
+            message = self._wait_for_message(until_s)
+            try:
+                responses = self._read_frame(message)
+            except DECODING_ERRORS as error:
+                raise self._broken(f"the connection broke: {error}") from error
+            for number, status, body in responses:
+                if number == expected_id:
+                    answer = status, body
+                elif "sick" in body:
+                    self.is_wanted = False
+                else:
+                    raise self._broken("the node has rejected the frame")
+        return answer
+
+    def _wait_for_message(self, until_s: float) -> bytes:
         # Silence is a sum of timeouts, because a pause of this process says nothing about the node.
         silent_s = 0.0
         while not self._received or (message := self._take_message()) is None:
@@ -124,7 +151,7 @@ class BlockingSocket:
                 silent_s = 0.0
                 continue
             if left_s <= CHECK_SECONDS:
-                raise NodeLost(f"{self._link.address} did not respond in time")
+                raise NodeLost(f"{self.address} did not respond in time")
             if not self._link.is_open:
                 raise self._lost("the connection was closed")
             silent_s += CHECK_SECONDS
@@ -132,13 +159,7 @@ class BlockingSocket:
                 raise self._lost(f"the node has been silent for {SILENT_SECONDS:.0f} s")
             if silent_s >= PING_SECONDS:
                 self._send(_PING, b"")
-        try:
-            ((number, status, body),) = self._read_frame(message)
-        except DECODING_ERRORS as error:
-            raise self._lost(f"the connection broke: {error}") from error
-        if number != expected_id:
-            raise self._lost("the node has rejected the frame")
-        return status, body
+        return message
 
     def _send(self, opcode: int, payload: bytes) -> None:
         self._socket.sendall(_frame_of(opcode, payload))
@@ -152,7 +173,7 @@ class BlockingSocket:
         except (BlockingIOError, ssl.SSLWantReadError):
             return True
         if not data:
-            raise self._lost("the node closed the connection")
+            raise self._broken("the node closed the connection")
         self._received += data
         return True
 
@@ -177,7 +198,7 @@ class BlockingSocket:
             elif opcode == _PING:
                 self._send(_PONG, bytes(payload))
             elif opcode != _PONG:
-                raise self._lost("the node closed the connection")
+                raise self._broken("the node closed the connection")
         return None
 
     def _is_foreign(self, error: Exception) -> bool:
@@ -190,8 +211,13 @@ class BlockingSocket:
         modules = {__name__, *(each.__module__ for each in type(self._socket).__mro__)}
         return frame.f_globals.get("__name__") not in modules or not error.args
 
+    def _broken(self, why: str) -> NodeLost:
+        # A proxy may have closed only this socket. If the node has stopped, the link is closed too.
+        self.implicates_link = False
+        return self._lost(why)
+
     def _lost(self, why: str) -> NodeLost:
-        return NodeLost(f"{self._link.address}: {why}")
+        return NodeLost(f"{self.address}: {why}")
 
 
 def _waiter_of(connection: socket.socket) -> Callable[[float], object]:

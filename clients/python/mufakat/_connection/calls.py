@@ -28,7 +28,7 @@ from ..backoff import BETWEEN_CALLS
 from ..errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 from .blocking_pool import FirstAttempt
 from .link import ANSWER_SECONDS, Answer, NodeLost, Undo, Unreachable
-from .nodes import Link, Nodes
+from .nodes import Connection, Link, Nodes
 
 #: An attempt's own timeout ends this long after the deadline of its call, because only a cancelled attempt is undone.
 OVERRUN_SECONDS = 0.05
@@ -126,7 +126,7 @@ class Calls:
             if first is not None:
                 first.is_continued = True
                 outcome = first.lost or Answer(first.status, first.body)
-                tried = self._result_of(group, first.link, outcome, first.sent_s)
+                tried = self._result_of(group, first.socket, outcome, first.sent_s)
             elif link is not None and (undo is None or each < self.seconds):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
@@ -255,7 +255,7 @@ class Calls:
         return self._result_of(group, link, answer, sent_s)
 
     def _result_of(
-        self, group: str, link: Link, outcome: Answer | NodeLost, sent_s: float
+        self, group: str, link: Connection, outcome: Answer | NodeLost, sent_s: float
     ) -> dict[str, Any] | FailedAttempt:
         if isinstance(outcome, NodeLost):
             return replace(self.on_lost(group, link, outcome), sent_s=sent_s)
@@ -264,11 +264,11 @@ class Calls:
         took_s = min(now_s() - sent_s, ANSWER_SECONDS)
         return replace(self.classify(group, link, outcome), sent_s=sent_s, took_s=took_s)
 
-    def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
+    def on_lost(self, group: str, link: Connection, lost: NodeLost) -> FailedAttempt:
         self.nodes.avoid(group, link)
         return FailedAttempt(Unavailable(f"The connection to a node was lost ({lost})."), is_unknown=True)
 
-    def classify(self, group: str, link: Link, answer: Answer) -> FailedAttempt:
+    def classify(self, group: str, link: Connection, answer: Answer) -> FailedAttempt:
         """Returns a retryable failure for an error response. Raises `MufakatError` if the error is final."""
         status, body = answer
         if status in (408, 429):

@@ -24,6 +24,7 @@ from aiohttp import ClientSession, WSServerHandshakeError
 from ..backoff import Backoff
 from ..errors import Refused
 from .blocking_pool import BlockingPool
+from .blocking_socket import BlockingSocket
 from .ca_file import CaFile
 from .http import HttpLink, Sessions, is_healthy, open_http
 from .link import OnLost, ParseFloat, Reader, Unreachable
@@ -33,6 +34,8 @@ from .websocket import NoWebSocket, WebSocketLink, open_websocket
 
 #: A connection to one node.
 Link = WebSocketLink | HttpLink
+#: Any connection that can carry an attempt.
+Connection = Link | BlockingSocket
 
 #: For this long after a node has failed, all other nodes are tried first.
 AVOIDED_SECONDS = 5.0
@@ -147,14 +150,18 @@ class Nodes:
             raise Unreachable("the client was closed")
         return finding.result()
 
-    def avoid(self, group: str, link: Link) -> None:
+    def avoid(self, group: str, failed: Connection) -> None:
         """Marks the node as failed, so that the next request to the group uses another node."""
-        node = self._nodes[link.address]
+        node = self._nodes[failed.address]
+        if isinstance(failed, BlockingSocket) and not failed.implicates_link:
+            if node.pool is not None:
+                node.pool.retire(failed)
+            return
         if self._chosen.get(group) is node:
             del self._chosen[group]
         node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
 
-    def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
+    def learn(self, link: Connection, site: Mapping[str, Iterable[str]]) -> bool:
         """Adds the nodes in `site` (group -> addresses). Returns True if each listed group has a node to try."""
         # New addresses get the scheme of `link`, so that a client of https never sends its token unencrypted.
         scheme = urlsplit(link.address).scheme
