@@ -1,6 +1,8 @@
 """A WebSocket (RFC 6455) that carries one short request at a time, in the thread of its caller.
 
 aiohttp's client needs an event loop, and passing a call to the loop's thread takes longer than a cache hit.
+The WebSocket libraries without I/O are too slow; see docs/internals/dependencies.md.
+
 This socket detects a silent node as `WebSocketLink` does. Closing it cancels its request.
 """
 
@@ -14,8 +16,8 @@ import sys
 import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from random import Random
-from struct import pack
+from hashlib import sha1
+from struct import pack, unpack
 from traceback import walk_tb
 from typing import Any
 from urllib.parse import urlsplit
@@ -38,8 +40,10 @@ _FINAL = _MASKED = 0x80
 _NORMAL_CLOSURE = (1000).to_bytes(2)
 #: The number of further length bytes, by the length field of a frame.
 _LENGTH_BYTES = {126: 2, 127: 8}
-#: As in aiohttp, masks need no system call. A generator of its own leaves the program's random numbers alone.
-_random = Random()
+#: The server appends this text to the client's key, and returns the hash (section 1.3).
+_ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+#: Masks must be unpredictable (section 5.3). One system call fetches this many.
+_MASKS_COUNT = 256
 
 
 class BlockingSocket:
@@ -57,6 +61,7 @@ class BlockingSocket:
         self._wait_ms: Callable[[float], object]
         self._received = bytearray()
         self._fragments: list[bytearray] = []
+        self._masks: list[bytes] = []
         #: False once the socket must get no further request.
         self.is_wanted: bool = True
         #: True if a failure of this socket shows that the link's node has failed.
@@ -75,9 +80,10 @@ class BlockingSocket:
             self._socket = context.wrap_socket(self._socket, server_hostname=(url.hostname or "").rstrip("."))
         self._socket.setblocking(False)
         self._wait_ms = _waiter_of(self._socket)
+        key = b64encode(os.urandom(16)).decode()
         fields = {
             **headers, "Host": url.netloc.rpartition("@")[2], "Connection": "Upgrade", "Upgrade": "websocket",
-            "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": b64encode(os.urandom(16)).decode(),
+            "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": key,
         }  # fmt: skip
         request = ["GET /stream?notices=1 HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]
         self._socket.sendall("\r\n".join(request).encode())
@@ -85,7 +91,7 @@ class BlockingSocket:
         while b"\r\n\r\n" not in self._received and time.monotonic() < until_s:
             self._receive(CHECK_SECONDS)
         head, _, self._received = self._received.partition(b"\r\n\r\n")
-        if not head.startswith(b"HTTP/1.1 101"):
+        if not _is_accepted(head.decode("latin-1"), key):
             raise self._lost("the WebSocket was not accepted")
         greeting = self._wait_for_answer(SOCKET_ID, until_s)[1]
         self.implicates_link = greeting.get("node") == link.node
@@ -162,7 +168,9 @@ class BlockingSocket:
         return message
 
     def _send(self, opcode: int, payload: bytes) -> None:
-        self._socket.sendall(_frame_of(opcode, payload))
+        if not self._masks:
+            self._masks += unpack("4s" * _MASKS_COUNT, os.urandom(4 * _MASKS_COUNT))
+        self._socket.sendall(_frame_of(opcode, payload, self._masks.pop()))
 
     def _receive(self, seconds: float) -> bool:
         """Reads into the buffer. Returns False if nothing arrives in time."""
@@ -182,6 +190,8 @@ class BlockingSocket:
         received = self._received
         while len(received) >= 2:
             first, size = received[0], received[1]
+            if size & _MASKED:
+                raise self._broken("the connection broke: a frame is masked")
             start = 2 + _LENGTH_BYTES.get(size, 0)
             end = start + (size if start == 2 else int.from_bytes(received[2:start]))
             if len(received) < end:
@@ -195,10 +205,12 @@ class BlockingSocket:
                 if first & _FINAL:
                     fragments, self._fragments = self._fragments, []
                     return b"".join(fragments)
-            elif opcode == _PING:
+            elif first == _PING | _FINAL and size < 126:
                 self._send(_PONG, bytes(payload))
-            elif opcode != _PONG:
+            elif opcode == _CLOSE:
                 raise self._broken("the node closed the connection")
+            elif opcode != _PONG:
+                raise self._broken("the connection broke: a frame is invalid")
         return None
 
     def _is_foreign(self, error: Exception) -> bool:
@@ -229,9 +241,26 @@ def _waiter_of(connection: socket.socket) -> Callable[[float], object]:
     return poller.poll
 
 
-def _frame_of(opcode: int, payload: bytes) -> bytes:
+def _is_accepted(head: str, key: str) -> bool:
+    """Returns True if the head of the response completes the handshake for this key (section 4.1)."""
+    status, *lines = head.split("\r\n")
+    fields: dict[str, list[str]] = {}
+    for name, _, values in (line.partition(":") for line in lines):
+        fields.setdefault(name.lower(), []).extend(map(str.strip, values.split(",")))
+    accept = b64encode(sha1((key + _ACCEPT_SUFFIX).encode(), usedforsecurity=False).digest()).decode()
+    return (
+        status.split()[:2] == ["HTTP/1.1", "101"]
+        and [each.lower() for each in fields.get("upgrade", ())] == ["websocket"]
+        and "upgrade" in map(str.lower, fields.get("connection", ()))
+        and fields.get("sec-websocket-accept") == [accept]
+        # The client has offered neither.
+        and fields.keys().isdisjoint(("sec-websocket-extensions", "sec-websocket-protocol"))
+    )
+
+
+def _frame_of(opcode: int, payload: bytes, mask: bytes) -> bytes:
     """Returns a masked frame. The payload must be shorter than 64 KiB."""
-    size, mask = len(payload), _random.getrandbits(32).to_bytes(4)
+    size = len(payload)
     masked = (int.from_bytes(payload) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
     if size < 126:
         return pack("!BB4s", opcode | _FINAL, size | _MASKED, mask) + masked
