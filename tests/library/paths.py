@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import mufakat.sync
+from tests.helpers import eventually
 from tests.library.blocking import warm_up
 from tests.library.scripted import ScriptedNode
 
@@ -91,4 +92,5 @@ class CallPath:
 
             yield client, *nodes
 
-            assert (nodes[0].asked[0].socket is not link) == (self.name == "blocking")
+            first = await eventually(lambda: next(iter(nodes[0].asked), None))
+            assert (first.socket is not link) == (self.name == "blocking")

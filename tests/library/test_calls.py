@@ -68,8 +68,8 @@ def test_client_and_server_agree_on_the_get_operations():
     assert {each.name for each in OPERATIONS if each.at.method == GET and each.name in named} == GET_OPERATIONS
 
 
-async def test_unencodable_body_leaves_no_pending_request(loop_errors):
-    async with scripted() as (client, _):
+async def test_unencodable_body_leaves_no_pending_request(path, loop_errors):
+    async with path.scripted() as (client, _):
         await client.queue("q").send(1)
 
         with pytest.raises(TypeError):
@@ -195,10 +195,9 @@ def test_waiting_calls_leave_a_partitioned_node():
 
 
 @pytest.mark.long
-async def test_first_attempt_counts_against_the_call_timeout():
-    async with scripted(cache_incr={"value": 1}) as (client, node):
-        await client.cache().incr("a")
-        del node.script["cache_incr"]
+@pytest.mark.nightly_except("async")
+async def test_first_attempt_counts_against_the_call_timeout(path):
+    async with path.scripted() as (client, _):
         began_s = monotonic()
 
         with pytest.raises(mufakat.OutcomeUnknown):
@@ -221,16 +220,16 @@ async def test_a_timeout_over_http_is_named_in_the_error():
 
 
 @pytest.mark.long
-async def test_backoff_leaves_time_for_another_attempt(monkeypatch):
+async def test_backoff_leaves_time_for_another_attempt(path, monkeypatch):
     """Regression: a call gave up long before its timeout, so a cached function bypassed the cache."""
     monkeypatch.setattr(calls, "BETWEEN_CALLS", Backoff(first=0.05, factor=1_000, jitter=0))
     asked = count(1)
 
-    def status(_: object) -> ScriptedResponse:
-        return NO_LEADER if next(asked) == 1 else {"held": False}
+    def get(_: object) -> ScriptedResponse:
+        return NO_LEADER if next(asked) == 1 else {"hit": True, "val": 5}
 
-    async with scripted(timeout=1.5, lock_status=status) as (client, _):
-        assert not (await client.ask("lock.status", {"key": "a"}, changes=False))["held"]
+    async with path.scripted(timeout=1.5, cache_get=get) as (client, _):
+        assert await client.cache().get("a") == 5
 
 
 async def test_moved_node_is_found_at_its_new_address():

@@ -159,6 +159,7 @@ async def test_timeout_of_the_kernel_counts_as_a_lost_connection(path):
         assert first == second
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["async", "sync", "blocking"], indirect=True)
 @pytest.mark.parametrize(
     ("response", "error"),

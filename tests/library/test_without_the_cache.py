@@ -14,15 +14,7 @@ import mufakat.sync
 from mufakat._client_base import PROBE_KEY
 from mufakat._connection import breaker, calls
 from tests.helpers import eventually
-from tests.library.scripted import (
-    LATE,
-    NO_LEADER,
-    ReceivedRequest,
-    ScriptedNode,
-    ScriptedResponse,
-    scripted,
-    two_nodes,
-)
+from tests.library.scripted import LATE, NO_LEADER, ReceivedRequest, ScriptedNode, ScriptedResponse, scripted
 
 #: The documented limit is one second. The rest is a margin for busy hosts.
 SOON_SECONDS = 3.0
@@ -50,17 +42,16 @@ async def seven(_: object) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "trouble", [pytest.param(each, marks=() if each == "frozen" else pytest.mark.long) for each in TROUBLES]
-)
-async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trouble, caplog):
+@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.nightly_except("async-*", "blocking-frozen", "blocking-not allowed")
+async def test_cached_function_runs_directly_while_the_cache_is_unavailable(path, trouble, caplog):
     """Regression: the call raised after 20 s without running the function, although its data source was healthy."""
     serves = False
 
     def get(_: ReceivedRequest) -> ScriptedResponse:
         return {"hit": True, "val": "kept", "version": 1} if serves else TROUBLES[trouble]
 
-    async with scripted(timeout=10, cache_get=get) as (client, node):
+    async with path.scripted(timeout=10, cache_get=get) as (client, node):
 
         @client.cache().cached(key="number:{number}")
         async def load(number: int) -> Any:
@@ -81,17 +72,11 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
 
 
 @pytest.mark.long
-async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypatch, caplog):
+async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(path, monkeypatch, caplog):
     # The failover normally takes 0.3 s, but longer on a busy host.
     monkeypatch.setattr(breaker, "ANSWER_SECONDS", 20.0)
-    frozen: list[int] = []
-
-    def get(asked: ReceivedRequest) -> ScriptedResponse:
-        return None if id(asked.socket) in frozen else {"hit": True, "val": 5, "version": 1}
-
-    async with two_nodes(timeout=20, cache_get=get) as (client, one, other):
-        await client.cache().get_or_set("a", seven)
-        frozen.append(id((one.asked or other.asked)[0].socket))
+    async with path.scripted(count=2, timeout=20) as (client, _, other):
+        other.script["cache_get"] = {"hit": True, "val": 5, "version": 1}
 
         assert 5 == await client.cache().get_or_set("b", seven)
 
@@ -113,9 +98,9 @@ async def test_cached_function_runs_directly_if_no_node_is_reachable(is_silent):
 
 
 @pytest.mark.long
-async def test_required_cache_raises_within_the_call_timeout():
+async def test_required_cache_raises_within_the_call_timeout(path):
     """Regression: the call took 10 s longer, although it was not waiting for another caller."""
-    async with scripted(timeout=0.5, cache_get=NO_LEADER) as (client, _):
+    async with path.scripted(timeout=0.5, cache_get=NO_LEADER) as (client, _):
         begun_s = monotonic()
         with pytest.raises(mufakat.Unavailable):
             await client.cache().get_or_set("a", seven, required=True)
@@ -125,7 +110,7 @@ async def test_required_cache_raises_within_the_call_timeout():
 
 @pytest.mark.long
 @pytest.mark.parametrize("get", [{"hit": False, "lease": 1}, NO_LEADER])
-async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, caplog):
+async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(path, get, caplog):
     """The function may use the cluster itself. Its error reaches the caller, and it is called only once."""
     called = []
 
@@ -133,7 +118,7 @@ async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, cap
         called.append(1)
         raise mufakat.Unavailable("My own.")
 
-    async with scripted(cache_get=get, cache_delete={"deleted": False}) as (client, _):
+    async with path.scripted(cache_get=get, cache_delete={"deleted": False}) as (client, _):
         with pytest.raises(mufakat.Unavailable, match=r"My own\."):
             await client.cache().get_or_set("a", load)
 
@@ -142,7 +127,8 @@ async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, cap
 
 
 @pytest.mark.long
-async def test_caller_waits_for_another_caller_only_while_the_cache_is_available():
+@pytest.mark.nightly_except("async")
+async def test_caller_waits_for_another_caller_only_while_the_cache_is_available(path):
     serves = True
 
     def get(asked: ReceivedRequest) -> ScriptedResponse:
@@ -150,7 +136,7 @@ async def test_caller_waits_for_another_caller_only_while_the_cache_is_available
             return {"hit": False, "lease": 1}
         return None if asked.body.get("wait") or not serves else {"hit": False, "filling": True}
 
-    async with scripted(cache_get=get) as (client, node):
+    async with path.scripted(cache_get=get) as (client, node):
         waiting = asyncio.create_task(client.cache().get_or_set("a", seven))
         await eventually(lambda: of_key(node, PROBE_KEY)[1:], 10)
         assert not waiting.done(), "the probes succeed"
@@ -162,11 +148,13 @@ async def test_caller_waits_for_another_caller_only_while_the_cache_is_available
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("gives_up", [False, True])
-async def test_lease_is_released_if_its_response_was_lost(gives_up):
+@pytest.mark.parametrize(
+    ("path", "gives_up"), [("async", False), ("async", True), ("blocking", False)], indirect=["path"]
+)
+async def test_lease_is_released_if_its_response_was_lost(path, gives_up):
     """Otherwise other callers would wait for a lease that its holder does not know about."""
     serves = False
-    async with scripted(
+    async with path.scripted(
         cache_get=lambda _: {"hit": False, "lease": 5} if serves else None, cache_delete={"deleted": False}, **LATE
     ) as (client, node):
         waiting = asyncio.create_task(client.cache().get_or_set("a", seven))
@@ -183,11 +171,12 @@ async def test_lease_is_released_if_its_response_was_lost(gives_up):
 
 
 @pytest.mark.long
-async def test_failed_put_releases_the_lease(monkeypatch):
+@pytest.mark.nightly_except("async")
+async def test_failed_put_releases_the_lease(path, monkeypatch):
     """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after the outage.
     """
     monkeypatch.setattr(calls, "RETRY_PAUSE_SECONDS", 0.05)
-    async with scripted(
+    async with path.scripted(
         timeout=0.2, cache_get={"hit": False, "lease": 5}, cache_put=NO_LEADER, cache_delete=NO_LEADER
     ) as (client, node):
         begun_s = monotonic()
@@ -279,8 +268,8 @@ async def test_closed_client_computes_values_directly():
         assert [1, 2, 3] == await asyncio.to_thread(read)
 
 
-async def test_value_repeatedly_stored_with_an_old_type_causes_no_error():
+async def test_value_repeatedly_stored_with_an_old_type_causes_no_error(path):
     """Regression: during a deployment both versions of a program run, and the new version occasionally raised."""
     kept = {"hit": True, "val": "text", "version": 1}
-    async with scripted(cache_get=kept, cache_delete={"deleted": True}) as (client, _):
+    async with path.scripted(cache_get=kept, cache_delete={"deleted": True}) as (client, _):
         assert 7 == await client.cache().get_or_set("a", seven, type=int)
