@@ -1,8 +1,9 @@
 """Tests that programs written against earlier releases get the same results from the current version."""
 
 import json
-import logging
+import multiprocessing
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from importlib import import_module
 from itertools import zip_longest
@@ -70,16 +71,6 @@ def compare(program: ModuleType, told: list[Line]) -> None:
     check(found, corrected(name_of(program)))
 
 
-@pytest.fixture(autouse=True)
-def logging_as_before() -> Iterator[None]:
-    """Restores the root logger, because a Celery worker reconfigures logging for the whole process."""
-    root = logging.getLogger()
-    level, handlers = root.level, list(root.handlers)
-    yield
-    root.setLevel(level)
-    root.handlers[:] = handlers
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("program", ALONE, ids=name_of)
 def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
@@ -99,7 +90,16 @@ def make_shell(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 @pytest.mark.parametrize(("release", "program"), BESIDE_PROCESSES, scope="module")
 @pytest.mark.long
 def test_program_on_real_nodes_gets_recorded_results(program: ModuleType, make_shell: Callable[[], Shell]) -> None:
-    compare(program, play(program, make_shell()))
+    if not hasattr(program, "Celery"):
+        compare(program, play(program, make_shell()))
+        return
+    # Celery reconfigures logging. Its result consumer also outlives the program, and would log into later tests.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        compare(program, process.submit(play_by_name, program.__name__, make_shell()).result())
+
+
+def play_by_name(name: str, shell: Shell) -> list[Line]:
+    return play(import_module(name), shell)
 
 
 @pytest.mark.long
