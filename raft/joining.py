@@ -165,7 +165,8 @@ class Joining:
             await self._begin_version0()
         node.core.standing.is_admitted = reply.verdict == ADMITTED
         if not node.admitted:
-            why = "admitted by the leader" if reply.verdict == ADMITTED else "founded a new group"
+            unadmitted = "founded a new group" if node.core.standing.may_found else "invited by a member"
+            why = "admitted by the leader" if reply.verdict == ADMITTED else unadmitted
             logger.info("joined the group", group=node.group, why=why, term=reply.term)
             node.admit(reply.term, reply.leader)
 

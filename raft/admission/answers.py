@@ -1,9 +1,12 @@
 """Decides how a node answers a join request. Only a leader admits a node, after it has bound the node's disk."""
 
+from msgspec.structs import replace
+
 from ..config import NodeConfig
 from ..core import founding, voter_liveness
 from ..core.raft import RaftCore
-from ..core.types import NodeId, Role
+from ..core.standing import is_founded
+from ..core.types import NO_NODE, NodeId, Role
 from ..group_identity import UNKNOWN_LIFE
 from ..peer_messages import ADD, BIND, REMOVE, MemberChange
 from . import reasons, trust
@@ -18,12 +21,13 @@ def decide(core: RaftCore, request: JoinRequest, life: str, config: NodeConfig) 
     identity of the requester's data."""
     trust.meet(core, request.node, request.incarnation, life)
     if not founding.has_group(core):
-        return wait(core) if core.standing.joining else JoinReply(EMPTY, core.state.term)
+        reply = wait(core) if core.standing.joining else JoinReply(EMPTY, core.state.term)
+        return replace(reply, invites=_invites(core, request))
     if trust.is_foreign(core, request.node, request.incarnation, life):
         reason = reasons.other_life(config.group, request.node, life, core.id, trust.reported_life(core))
         return JoinReply(OTHER_LIFE, core.state.term, reason=reason)
     if core.state.role is not Role.LEADER:
-        return wait(core)
+        return replace(wait(core), invites=_invites(core, request))
     if request.node not in core.configuration.members:
         if request.joins:
             return MemberChange(ADD, request.node, request.address)
@@ -50,6 +54,14 @@ def confirm(core: RaftCore, request: JoinRequest, begins: int) -> JoinReply:
 def wait(core: RaftCore) -> JoinReply:
     leader = core.state.leader
     return JoinReply(WAIT, core.state.term, leader, core.configuration.address_of(leader))
+
+
+def _invites(core: RaftCore, request: JoinRequest) -> bool:
+    """Returns True if an election may need the requester's vote, and the requester needs no admission to give it."""
+    configuration = core.configuration
+    is_bound = (request.node, request.incarnation) in configuration.incarnations
+    # A restored or older group also counts unbound disks. There, only a committed binding makes the vote safe.
+    return is_bound and is_founded(configuration.life) and core.state.leader == NO_NODE
 
 
 def _replace(core: RaftCore, request: JoinRequest, config: NodeConfig) -> JoinReply | MemberChange:

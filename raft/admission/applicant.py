@@ -5,6 +5,8 @@
       └────────evidence of the group──> joining <──────┴─────────────────the reply `REVERTED`─┘   │
                                            └──its log contains the binding of its disk────────────┘
 
+An empty node takes part in Raft once it is a founder, a leader has admitted it, or a peer has invited its disk.
+
 The caller sends `request` to `peers` whenever `must_ask` says so, and passes the replies to `on_replies`. It stores
 `incarnation` and `joining` of the `Standing` before it sets `is_admitted`, starts an empty node, or asks again.
 """
@@ -117,7 +119,8 @@ class Applicant:
         return False
 
     def on_replies(self, replies: Replies) -> JoinReply | None:
-        """Handles one round. Returns the leader's admission, the term and the vote of a founder, or None."""
+        """Handles one round. Returns the leader's admission, the term and the vote with which a founder or an
+        invited disk starts, or None."""
         core, standing = self._core, self._core.standing
         for id, reply in replies.items():
             self._hint = (reply.leader, reply.address) if reply.address else self._hint
@@ -135,13 +138,17 @@ class Applicant:
             self.reason = self._why_rejected(replies)
             return admitting
         self.reason = "" if admitting else self._why_no_founder(replies)
-        if admitting or self.reason:
+        if admitting:
             return admitting
+        start = JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
+        if self.reason:
+            # An invited disk must not create a group either, so `may_found` does not change.
+            return start if any(reply.invites for reply in replies.values()) else None
         if not standing.may_found:
             # A node that has left since its request may return with another disk.
             standing.empty_disks = {id: reply.incarnation for id, reply in replies.items() if reply.incarnation}
         standing.may_found, self._leader_seen_ms = True, core.now_ms
-        return JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
+        return start
 
     def _why_no_founder(self, replies: Replies) -> str:
         """Returns the reason why this empty node must not create the group, or "" if it may."""

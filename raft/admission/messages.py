@@ -43,6 +43,9 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     begins: int = FIRST_VERSION
     #: The data directory of the replying node. Never sent; the transport takes it from the response's headers.
     incarnation: str = ""
+    #: True if the requester's disk is a member of the replying node's group, and that node knows no leader. A header
+    #: carries this, because earlier releases reject a body with an unknown field.
+    invites: bool = False
 
     @property
     def proves_group(self) -> bool:

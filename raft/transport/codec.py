@@ -249,7 +249,7 @@ def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> by
     Set `to_version0` if the requester runs a release of log version 0, which cannot decode the newer fields. They
     are then omitted if this node has data: a requester that cannot read such a reply could create a second group.
     """
-    values = astuple(reply)[:-1]  # The headers carry `incarnation`.
+    values = astuple(reply)[:-2]  # The headers carry `incarnation` and `invites`.
     if to_version0 and reply.verdict != EMPTY:
         return pack_known(values[:_VERSION_0_REPLY_FIELDS])
     return pack_known(values[:-1] if reply.begins == FIRST_VERSION else values)

@@ -8,6 +8,7 @@
                             All members share this id. Restoring a backup creates a new id.
     X-Mufakat-Known         the newest version of the log's command format that the node supports; only in requests
     X-Mufakat-Cluster       the cluster id, if known (`raft.cluster_id`); also in error responses
+    X-Mufakat-Invites       only in a join reply, and only if `JoinReply.invites` is true
 
 Peers send most messages over a long-lived WebSocket (*stream*). Group identities and the cluster id can change while
 it is open, so the text frame `<group>=<id>,...,cluster=<id>` is sent before the first message and after each change.
@@ -34,6 +35,7 @@ INCARNATIONS_HEADER = "X-Mufakat-Incarnations"
 LIVES_HEADER = "X-Mufakat-Lives"
 KNOWN_HEADER = "X-Mufakat-Known"
 CLUSTER_HEADER = "X-Mufakat-Cluster"
+INVITES_HEADER = "X-Mufakat-Invites"
 #: Upper bound on the number of digits in a version.
 _KNOWN_LENGTH_MAX = 9
 #: The key of the cluster id in a text frame. No group has this name.

@@ -40,7 +40,7 @@ from ..reporting.observers import UNOBSERVED, Observers
 from .client import PeerLink
 from .codec import decode_admission_reply, encode_admission_request
 from .endpoint import Endpoint, PeerTls
-from .identity import CLUSTER_HEADER, NODE_HEADER, Identity, PeerClaims, changing_headers
+from .identity import CLUSTER_HEADER, INVITES_HEADER, NODE_HEADER, Identity, PeerClaims, changing_headers
 from .partition import Partition
 from .stream import SILENCE_MS
 from .timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
@@ -309,7 +309,8 @@ class JoinClient:
                     return JoinReply(OTHER_CLUSTER, reason=self._other_cluster(address, response))
                 if response.status != 200:
                     return None
-                reply = replace(decode_admission_reply(body), incarnation=PeerClaims(response.headers).of(group)[0])
+                incarnation, invites = PeerClaims(response.headers).of(group)[0], INVITES_HEADER in response.headers
+                reply = replace(decode_admission_reply(body), incarnation=incarnation, invites=invites)
                 # An outdated name may lead to another node, which cannot tell that the wanted node is empty.
                 is_other = response.headers.get(NODE_HEADER, endpoint.peer) != endpoint.peer
                 return None if is_other and reply.verdict == EMPTY else reply

@@ -66,7 +66,15 @@ from .codec import (
     encode_transfer_reply,
 )
 from .endpoint import is_named
-from .identity import ADDRESS_HEADER, AUTHORIZATION_HEADER, CLUSTER_HEADER, LIVES_HEADER, NODE_HEADER, PeerClaims
+from .identity import (
+    ADDRESS_HEADER,
+    AUTHORIZATION_HEADER,
+    CLUSTER_HEADER,
+    INVITES_HEADER,
+    LIVES_HEADER,
+    NODE_HEADER,
+    PeerClaims,
+)
 from .peers import REPORTS, Peers
 from .stream import TEXT, Stream
 
@@ -197,7 +205,10 @@ class PeerListener:
         is_version0 = LIVES_HEADER not in request.headers
         known = VERSION_0 if is_version0 else claims.known
         reply = await joining.answer(node, asked, life, known=known)
-        return self._answer(encode_admission_reply(reply, to_version0=is_version0))
+        response = self._answer(encode_admission_reply(reply, to_version0=is_version0))
+        if reply.invites:
+            response.headers[INVITES_HEADER] = "1"
+        return response
 
     async def check_duplicate_id(self, request: web.Request) -> web.Response:
         self._authenticate(request)

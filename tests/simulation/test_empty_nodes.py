@@ -207,6 +207,28 @@ def test_founders_that_restart_before_the_first_election_still_create_the_group(
         wait_bound(world, nodes)
 
 
+def test_founder_that_lost_power_before_its_first_write_votes_without_a_leader():
+    with lock_world(bootstrap="all") as world:
+        for node in world.nodes.values():
+            node.lose_disk()
+        n1, n2, n3 = world.nodes.values()
+        n3.start()
+        world.until(lambda: n3.is_serving, 10, "n3 replies to the founders")
+        n3.disk.hang()
+        n1.start()
+        n2.start()
+        wait_ready(world, "n1", "n2")
+        acquire(world, "n1")
+        n3.power_off()
+        n2.power_off()
+        world.until(lambda: not replica(world, "n1").leader, 10, "n1 has no leader")
+
+        n3.heal()
+
+        wait_ready(world, "n1", "n3")
+        assert not acquire(world, "n3", client_id="another")["ok"]
+
+
 def test_added_member_with_data_prevents_a_new_group():
     with lock_world(bootstrap="all") as world:
         added = world.add_node()

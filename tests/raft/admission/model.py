@@ -1,7 +1,8 @@
 """A group of real Raft cores with the real admission rules, small enough to be copied for each branch of a search.
 
 One step delivers the messages in flight, completes the pending writes, or advances the time. A fault can occur
-between any two steps. Each leader appends one command. The invariants are checked after every step.
+between any two steps. Each leader appends one command. The invariants are checked after every step, and the
+liveness of elections whenever the group has settled.
 """
 
 from contextlib import suppress
@@ -12,9 +13,10 @@ from mufakat_server.raft.admission import answers, trust
 from mufakat_server.raft.admission.applicant import Applicant, JoinSettings
 from mufakat_server.raft.admission.messages import ADMITTED, JoinReply
 from mufakat_server.raft.config import NodeConfig
-from mufakat_server.raft.core import messages
+from mufakat_server.raft.core import founding, messages
 from mufakat_server.raft.core.errors import ProposalRefused
-from mufakat_server.raft.core.standing import FOUNDED_SUFFIX, Standing
+from mufakat_server.raft.core.quorum import quorum_size
+from mufakat_server.raft.core.standing import FOUNDED_SUFFIX, Standing, is_founded
 from mufakat_server.raft.core.types import Configuration, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.membership import configuration_after
 from mufakat_server.raft.state_machine import FIRST_VERSION
@@ -152,6 +154,12 @@ class Model:
             self.nodes[id].new_disk(Disk(HardState(first.term or 1), snapshot=snapshot))
         self.start(ids)
 
+    def stop_before_first_write(self, ids):
+        """Lets the nodes reply to the founders of a new group, and stops them while their disks are still empty."""
+        self._step()
+        self.stop(ids)
+        assert all(node.standing.may_found and node.disk.hard_state == HardState() for node in self.nodes.values())
+
     def heal(self):
         """Returns False if no node was cut off or stopped."""
         before = self.state
@@ -172,6 +180,8 @@ class Model:
                 if count > CHANGES_MAX:
                     raise Broken("the group does not settle")
                 yield
+        for is_cut in (False, True):
+            _check_election([node for node in self.running if node.is_cut == is_cut])
 
     def settle(self):
         for _ in self.changes():
@@ -227,7 +237,7 @@ class Model:
         if node.applicant.must_ask(self.now_ms):
             peers = [node.id] if node.leads else [id for id, _ in node.applicant.peers if self._reaches(node.id, id)]
             start = node.applicant.on_replies({id: self._answer(self.nodes[id], node) for id in peers})
-            if start is not None:
+            if start is not None and not node.standing.is_admitted:
                 node.standing.is_admitted = start.verdict == ADMITTED
             if start is not None and not node.takes_part:
                 node.takes_part = True
@@ -262,3 +272,22 @@ class Model:
             # A disk with nothing but the first entry and no-ops cannot know that they are committed.
             if any(each.index > 1 and each.kind is not EntryKind.NOOP for each in node.disk.entries):
                 node.kept |= {each for each in node.disk.entries if self.committed.get((life, each.index)) == each}
+
+
+def _check_election(connected):
+    """The nodes must have a leader if the newest log among them binds its own disk and a majority of the voters to
+    their disks. This holds only for a group that has its identity in the first entry."""
+    if not connected or any(node.leads for node in connected):
+        return
+    newest = max(connected, key=lambda node: (node.core.log.last_term, node.core.log.last_index))
+    configuration = newest.core.configuration
+    bound = [
+        node.id
+        for node in connected
+        if node.id in configuration.voters
+        and (node.id, node.standing.incarnation) in configuration.incarnations
+        # A disk that a draft binds may have joined another group since.
+        and founding.committed_life(node.core) in ("", configuration.life)
+    ]
+    if is_founded(configuration.life) and newest.id in bound and len(bound) >= quorum_size(len(configuration.voters)):
+        raise Broken(f"the bound disks of {', '.join(bound)} are a majority, and elect no leader")

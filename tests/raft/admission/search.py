@@ -21,7 +21,8 @@ SCOPES = (
 )  # fmt: skip
 BOOTSTRAPS = ("majority", "all", "backup")
 #: `late`: only a majority has ever run. `no identity`: the same, with data of release 0.2.0.
-ORIGINS = ("first start", "running", "late", "no identity", "recovered")
+#: `power loss`: a minority has replied to the other founders, and has stopped before it stored anything.
+ORIGINS = ("first start", "power loss", "running", "late", "no identity", "recovered")
 
 
 def initial(ids, bootstrap, origin):
@@ -30,9 +31,21 @@ def initial(ids, bootstrap, origin):
         if bootstrap == "backup":
             model.recover(ids)
         return model
+    minority = ids[len(ids) // 2 + 1 :]
+    if origin == "power loss":
+        model = Model(ids, "all")
+        model.stop_before_first_write(minority)
+    else:
+        model = _complete(ids, minority, origin)
+    for node in model.nodes.values():
+        node.settings = replace(node.settings, bootstrap=bootstrap)
+    return model
+
+
+def _complete(ids, minority, origin):
     model = Model(ids, "majority")
     if origin in ("late", "no identity"):
-        model.stop(ids[len(ids) // 2 + 1 :])
+        model.stop(minority)
     if origin == "no identity":
         for node in model.running:
             node.standing.new_life = None
@@ -42,8 +55,6 @@ def initial(ids, bootstrap, origin):
         model.wipe(ids[:-1])
         model.settle()
     assert model.is_complete()
-    for node in model.nodes.values():
-        node.settings = replace(node.settings, bootstrap=bootstrap)
     return model
 
 
@@ -122,7 +133,9 @@ def _search(case):
 
 
 if __name__ == "__main__":
+    # A group that only a backup creates has no founders.
+    cases = [case for case in product(SCOPES, BOOTSTRAPS, ORIGINS) if case[1:] != ("backup", "power loss")]
     with Pool() as pool:
-        counts = pool.map(_search, product(SCOPES, BOOTSTRAPS, ORIGINS), chunksize=1)
+        counts = pool.map(_search, cases, chunksize=1)
     print(f"{len(counts)} searches, {sum(counts)} orders, {counts.count(0)} broken")
     raise SystemExit(0 in counts)

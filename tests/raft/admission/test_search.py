@@ -22,6 +22,7 @@ FORGETS = Bug(
     "_record_evidence(core)",
     "return next(iter(_with(replies, ADMITTED)), None)",
 )
+NEVER_INVITES = Bug("a bound disk waits for a leader", "raft.admission.answers:_invites", "is_bound and", "False and")
 
 
 @pytest.mark.parametrize("bootstrap", BOOTSTRAPS)
@@ -29,6 +30,12 @@ FORGETS = Bug(
 @pytest.mark.nightly_except("a b c-majority", "a b c-backup", "abc de-all")
 def test_first_start_completes_after_a_fault_at_any_step(targets, bootstrap):
     assert Search(targets, bootstrap, "first start").run(1, interrupts=True) > 50
+
+
+@pytest.mark.parametrize("bootstrap", ["majority", "all"])
+@pytest.mark.nightly_except("all")
+def test_bound_majority_elects_a_leader_after_a_founder_has_lost_power(bootstrap):
+    assert Search("a b c", bootstrap, "power loss").run(2) > 50
 
 
 @pytest.mark.parametrize(("targets", "origin"), [("ab c", "no identity"), ("abc de", "running")])
@@ -50,3 +57,8 @@ def test_no_order_of_three_faults_loses_a_committed_entry(targets, origin):
 def test_search_finds_the_planted_bug(bug, origin, faults, interrupts, symptom):
     with planted(bug), pytest.raises(Broken, match=symptom):
         Search("ab c", "majority", origin).run(faults, interrupts)
+
+
+def test_search_finds_a_bound_disk_that_waits_for_a_leader():
+    with planted(NEVER_INVITES), pytest.raises(Broken, match="elect no leader"):
+        Search("a b c", "all", "power loss").run(2)

@@ -85,6 +85,10 @@ def test_admission_reply_omits_the_begins_field_by_default_for_older_releases():
     assert decode_admission_reply(encode_admission_reply(earliest)) == earliest
 
 
+def test_an_invitation_does_not_change_the_body_of_a_join_reply():
+    assert unpack(encode_admission_reply(JoinReply(WAIT, 3, invites=True))) == [WAIT, 3, "", "", "", 0]
+
+
 @pytest.mark.parametrize(("said", "taken"), [(ADMITTED, TOO_OLD), (EMPTY, TOO_OLD), (WAIT, WAIT), (REFUSED, REFUSED)])
 def test_admission_reply_of_fc3f489_is_decoded_but_admits_no_node(said, taken):
     """That release does not report its log version. A node that ignored the reply would assume that the group has
