@@ -89,9 +89,6 @@ class StateMachine(Protocol):
     def join(self, commands: Sequence[bytes]) -> bytes:
         """Combines commands into one command that executes them in order and returns the list of their results."""
 
-    def byte_strings_in(self, command: bytes) -> Iterator[bytes]:
-        """Yields the byte strings in the fields of a command, which include its payloads. Needs no state."""
-
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.
         An exception stops the node, so raise only for a command that no release of this software accepts."""

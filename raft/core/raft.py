@@ -214,6 +214,10 @@ class RaftCore(Server):
         """Records that a local snapshot is durable. Entries before `retain_from` may be compacted."""
         snapshotting.on_taken(self, snapshot, retain_from)
 
+    def snapshot_offered(self, snapshot: SnapshotMeta) -> None:
+        """Commits the local entries that a leader's snapshot proves committed. It does not install the snapshot."""
+        snapshotting.on_offered(self, snapshot)
+
     def snapshot_sent(self, peer: NodeId, *, delivered: bool, now_ms: int) -> None:
         """Records the result of streaming a snapshot to `peer`. Call this once for every InstallSnapshot."""
         self.now_ms = max(self.now_ms, now_ms)

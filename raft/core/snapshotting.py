@@ -4,7 +4,7 @@ from .membership import ConfigurationHistory
 from .messages import InstallSnapshot, InstallSnapshotReply
 from .progress import ProgressState
 from .server import Server
-from .types import Index, SnapshotMeta
+from .types import Index, Role, SnapshotMeta
 
 #: A time long before the start of any clock.
 NEVER_MS = -(1 << 60)
@@ -39,6 +39,21 @@ def compact(raft: Server, snapshot: SnapshotMeta, retain_from: Index) -> None:
 def would_install(raft: Server, message: InstallSnapshot) -> bool:
     """Returns True if the snapshot is ahead of the local state. The driver calls this before receiving the data."""
     return message.term >= raft.state.term and message.snapshot.index > raft.log.commit_index
+
+
+def on_offered(raft: Server, snapshot: SnapshotMeta) -> None:
+    """Commits up to the last entry that has the snapshot's term, and no higher index than the snapshot.
+
+    The leader of that term created both this entry and the snapshot's last entry, which is committed. A leader never
+    replaces its entries, so this entry precedes the committed one. Log Matching (paper 5.3) extends that to all
+    earlier entries. An entry of another term proves nothing, because a later leader may have replaced it.
+    """
+    # Another group, or another draft, has its own leader in the same term.
+    is_same_group = raft.configuration.life in ("", snapshot.configuration.life)
+    index, term = raft.log.conflict_hint(snapshot.index, snapshot.term)
+    # A leader commits only in `replication.maybe_commit`, which also does its accounting.
+    if is_same_group and term == snapshot.term and raft.state.role is not Role.LEADER:
+        raft.log.commit_to(index)
 
 
 def on_install_snapshot(raft: Server, message: InstallSnapshot) -> None:

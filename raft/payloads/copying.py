@@ -5,17 +5,16 @@ A missing reply never counts, because the leader may have the only copy.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
 from ..core.messages import InstallSnapshot
-from ..core.types import EntryKind, NodeId, SnapshotMeta, Term
+from ..core.types import NodeId, SnapshotMeta, Term
 from ..node_view import NodeView
-from ..payload_refs import Listed, Manifest, Payload, bytes_of, in_groups, listed_in, listed_in_all, page_of, ref_of
+from ..payload_refs import Listed, Manifest, bytes_of, in_groups, listed_in, listed_in_all, page_of
 from ..storage import DiskFull, payloads
 from ..storage.payloads import Payloads
-from ..yielding import in_slices
 from .keeper import StartTask
 from .reading import PayloadReader
 
@@ -31,17 +30,6 @@ def lacking_in(files: Payloads, manifest: Manifest) -> Lacking:
     """Call this on the snapshot thread."""
     pages = [page_of(lacking) for page in manifest if (lacking := files.lacking(listed_in(page)))]
     return Lacking(pages, sum([bytes_of(listed_in(page)) for page in pages]))
-
-
-async def find_by_ref(commands: Iterable[Iterable[bytes]], refs: set[int]) -> dict[int, bytes]:
-    """Searches the byte strings of each command for `refs`. Omits a reference that different byte strings share."""
-    found: dict[int, bytes] = {}
-    ambiguous: set[int] = set()
-    async for byte_strings in in_slices(commands):
-        for data in byte_strings:
-            if (ref := ref_of(data)) in refs and found.setdefault(ref, data) != data:
-                ambiguous.add(ref)
-    return {ref: data for ref, data in found.items() if ref not in ambiguous}
 
 
 class PayloadCopy:
@@ -107,8 +95,6 @@ class PayloadCopy:
     async def _attempt(self, leader: NodeId) -> None:
         """Copies the payloads that earlier attempts have not copied."""
         sources = self._reader.sources(leader)
-        # Take these first. Otherwise an entry could be applied between the searches of the state and of the log.
-        commands = self._unapplied_commands()
         damaged: list[Listed] = []
         done = missing = 0
         try:
@@ -120,27 +106,27 @@ class PayloadCopy:
                 missing += len(left)
                 damaged += [(key, ref) for key, ref in left if (leader, key) in unreadable]
                 self.left_bytes = min(self.left_bytes, self.size - done)
-            saved = await self._save_from(commands, damaged) if damaged else []
+            lost = await self._save_from_log(damaged) if damaged else []
         except DiskFull:
             self.is_disk_full = True
         else:
             self.is_disk_full = False
-            self.damaged, self.unavailable = len(damaged) - len(saved), missing - len(damaged)
-            self.left_bytes = min(self.left_bytes, self.size - done - bytes_of(saved))
+            self.damaged, self.unavailable = len(lost), missing - len(damaged)
+            self.left_bytes = min(self.left_bytes, self.size - done - bytes_of(damaged) + bytes_of(lost))
 
-    def _unapplied_commands(self) -> list[bytes]:
-        log = self._node.core.log
-        first = max(log.first_index, self._node.applier.applied_index + 1)
-        entries = map(log.entry, range(first, min(log.last_index, self.meta.index) + 1))
-        return [entry.data for entry in entries if entry.kind == EntryKind.COMMAND]
-
-    async def _save_from(self, commands: Sequence[bytes], wanted: Sequence[Listed]) -> list[Listed]:
-        """Durably writes the wanted payloads that the commands contain, and returns them. The snapshot replaces the
-        log, which may have the last copy. Raises like `Payloads.add`."""
-        # A payload gets its key only when its command is applied, so the reference must identify it.
-        found = await find_by_ref(map(self._node.machine.byte_strings_in, commands), {ref for _, ref in wanted})
-        saved = [(key, ref) for key, ref in wanted if ref in found]
-        for group in in_groups(saved, payloads.FILE_BYTES):
-            added = [Payload(key, ref, found[ref]) for key, ref in group]
-            await self._node.disk.run_aside(partial(self._files.add, added))
-        return saved
+    async def _save_from_log(self, wanted: Sequence[Listed]) -> list[Listed]:
+        """Durably writes the wanted payloads that this node's committed entries contain, and returns those that are
+        still lacking. The snapshot replaces the log, which may have the last copy. Raises like `Payloads.add`."""
+        node = self._node
+        # Only its key identifies a payload, and a payload gets its key when its entry is applied.
+        node.core.snapshot_offered(self.meta)
+        committed = node.core.log.commit_index
+        if node.applier.applied_index < committed:
+            node.wake()
+            await node.pulse.wait_until(lambda: node.applier.applied_index >= committed)
+        left: list[Listed] = []
+        for group in in_groups(wanted, payloads.FILE_BYTES):
+            await self._reader.save_from_state(group)
+            # This node's own snapshot may have moved a payload from the state to a file in the meantime.
+            left += await node.disk.run_aside(partial(self._files.lacking, group))
+        return left

@@ -160,9 +160,16 @@ class PayloadReader:
         found = fetched.found
         # The last intact copy may be in this node's state, which a leader's snapshot is about to replace.
         found |= self._in_memory([each for each in listed if each[0] not in found])
+        await self._save(listed, found)
+        return fetched
+
+    async def save_from_state(self, listed: Sequence[Listed]) -> None:
+        """Like `obtain`, but asks no peer."""
+        await self._save(listed, self._in_memory(listed))
+
+    async def _save(self, listed: Sequence[Listed], found: dict[int, bytes]) -> None:
         obtained = [Payload(key, ref, found[key]) for key, ref in listed if key in found]
         await self._node.disk.run_aside(partial(self.files.add, obtained))
-        return fetched
 
     # Damage
 

@@ -11,7 +11,7 @@ A group's *log version* tells which commands and fields all its members support.
 applied entry is committed, so every node applies the version change before the new command.
 """
 
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
@@ -93,19 +93,6 @@ def join_commands(commands: Sequence[bytes]) -> bytes:
 
 #: Decodes a log entry to `(op, fields, idempotency key, fingerprint)`.
 unpack_command = known_unpacker(tuple[str, list[Any], str | None, bytes | None])
-
-
-def byte_strings_in(command: bytes) -> Iterator[bytes]:
-    """Yields the byte strings in the fields of a log entry, also those in nested lists and in batched commands."""
-    op, values, _, _ = unpack_command(command)
-    while values:
-        value = values.pop()
-        if op == BATCH_OP:
-            yield from byte_strings_in(value)
-        elif isinstance(value, bytes):
-            yield value
-        elif isinstance(value, list):
-            values += value
 
 
 def fingerprint(command: Command) -> bytes:

@@ -18,7 +18,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyCon
 
 from .chunks import Record, chunks_of, records_in
 from .command import Command, CommandResult
-from .envelope import BATCH_OP, byte_strings_in, join_commands, unpack_command
+from .envelope import BATCH_OP, join_commands, unpack_command
 from .idempotency import LIMITS, NOT_DONE, REUSED, IdempotencyTable, result_of
 from .key_scopes import OUTDATED, TOKEN_SEPARATOR, is_outdated
 from .limits import Limits, SetLimits, SetLimitsResult
@@ -135,7 +135,6 @@ class ReplicatedMachine(Generic[MachineT]):
     """
 
     join = staticmethod(join_commands)
-    byte_strings_in = staticmethod(byte_strings_in)
 
     def __init__(
         self,

@@ -217,3 +217,51 @@ def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
     node.receive(append("b", 2, (7, 2), commit=7))
 
     assert [e.index for e in node.applied] == [6, 7]
+
+
+@pytest.mark.parametrize(
+    ("terms", "index", "term", "committed"),
+    [
+        ((1, 2, 2), 9, 2, 3),
+        ((1, 2, 2, 2), 3, 2, 3),
+        ((1, 2, 3, 3), 9, 2, 2),
+        ((1, 2, 2), 9, 3, 0),
+        ((1, 3, 3), 9, 2, 0),
+        ((1, 1, 1, 2), 3, 2, 0),
+        ((), 9, 2, 0),
+    ],
+    ids=["same term", "longer log", "later term follows", "older terms", "term skipped", "only after it", "empty"],
+)
+def test_offered_snapshot_commits_only_up_to_the_last_entry_of_its_term(terms, index, term, committed) -> None:
+    follower = holding(*terms)
+
+    follower.core.snapshot_offered(SnapshotMeta(index, term, 0, THREE))
+
+    assert list(entries(*terms)[:committed]) == follower.drain().applied
+    assert list(terms) == follower.log_terms and not follower.sent()
+
+
+def test_offered_snapshot_never_lowers_the_commit_index() -> None:
+    follower = holding(2, 2, snapshot=SnapshotMeta(5, 2, 0, THREE))
+
+    follower.core.snapshot_offered(SnapshotMeta(3, 2, 0, THREE))
+
+    assert follower.core.log.commit_index == 5
+
+
+@pytest.mark.parametrize(("life", "committed"), [("ours", 2), ("theirs", 0), ("", 0)])
+def test_offered_snapshot_of_another_group_commits_nothing(life, committed) -> None:
+    first = configuration_entry(1, Configuration(THREE.voters, life="ours"))
+    follower = Replica(disk=Disk(HardState(1), [first, entry(2, 1)]))
+
+    follower.core.snapshot_offered(SnapshotMeta(9, 1, 0, Configuration(THREE.voters, life=life)))
+
+    assert committed == follower.core.log.commit_index
+
+
+def test_leader_ignores_an_offered_snapshot() -> None:
+    leader = leader_of(disk=Disk(HardState(1), entries(1, 1)))
+
+    leader.core.snapshot_offered(SnapshotMeta(2, 1, 0, THREE))
+
+    assert leader.core.log.commit_index == 0

@@ -5,17 +5,16 @@ import errno
 from contextlib import contextmanager
 from dataclasses import replace
 from unittest.mock import AsyncMock, patch
+from zlib import crc32
 
 import aiohttp
 import pytest
 
-from mufakat_server.raft.payload_refs import listed_in_all, ref_of
-from mufakat_server.raft.payloads.copying import find_by_ref
+from mufakat_server.raft.payload_refs import listed_in_all
 from mufakat_server.raft.payloads.reading import PayloadReader
 from mufakat_server.raft.storage.backup import backup_payloads
 from mufakat_server.raft.transport.client import CHUNK_TIMEOUT_S
-from mufakat_server.services.base.replicated.envelope import byte_strings_in, encode_command, join_commands
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from tests.collisions import FREE_LETTERS, with_checksum
 from tests.services.queue.backlog import FILE_BYTES, backlog_of, text
 
 pytestmark = pytest.mark.long
@@ -24,24 +23,50 @@ COUNT = 200
 
 
 class Group:
-    """Three nodes, of which `lagging` is cut off and needs a snapshot."""
+    """Three nodes, of which `lagging` is cut off and needs a snapshot.
 
-    def __init__(self, backlog):
+    Args:
+        first: the payload of the first message.
+        uncommitted: a payload that `lagging` appends as the leader, after it is cut off.
+    """
+
+    def __init__(self, backlog, *, first=None, uncommitted=None):
         self.backlog, self.world = backlog, backlog.world
         self.leader = self.world.leader("queue").name
         self.lagging, self.other = (name for name in self.world.nodes if name != self.leader)
         # The lagging node has these payloads in memory.
-        backlog.fill(20)
-        self.world.isolate(self.lagging)
+        backlog.fill(20, fields=lambda number: {"payload": first} if first and not number else {})
+        if uncommitted:
+            self._lose_leader(uncommitted)
+        else:
+            self.world.isolate(self.lagging)
         self.world.sleep(3)
         backlog.fill(COUNT - 20, at=self.leader)
         for name in (self.leader, self.other):
             backlog.replica(name).snapshotter.is_requested = True
         self.world.sleep(1)
 
+    def _lose_leader(self, payload):
+        others = (self.lagging, self.other)
+        self.lagging = self.leader
+        self.world.isolate(self.lagging)
+        self.backlog.ask("/queue/push", {"queue": "q", "payload": payload}, at=self.lagging)
+        log = self.follower.core.log
+        assert payload.encode() in log.entry(log.commit_index + 1).data
+        self.world.until(lambda: any(self.backlog.replica(name).leads for name in others), 10, "a new leader")
+        self.leader, self.other = others if self.backlog.replica(others[0]).leads else others[::-1]
+
     @property
     def follower(self):
         return self.backlog.replica(self.lagging)
+
+    def restart_follower(self):
+        """The follower then has its payloads only in its log, and does not know which entries are committed."""
+        node = self.world.nodes[self.lagging]
+        node.kill()
+        node.start()
+        self.world.until(lambda: node.is_serving, 10, "the follower runs")
+        assert not self.follower.applier.applied_index
 
     def mend_leader_last(self):
         """An attempt to copy uses only the peers that are connected when it begins."""
@@ -214,30 +239,58 @@ def test_a_follower_saves_the_last_copy_of_a_payload_from_the_state_that_it_repl
     assert group.backlog.drain(at=group.lagging) == [*map(text, range(COUNT))]
 
 
-def test_a_follower_saves_the_last_copy_of_a_payload_from_the_log_that_it_replaces(group: Group) -> None:
-    node = group.world.nodes[group.lagging]
-    node.kill()
-    node.start()
-    group.world.sleep(3)
-    assert not group.follower.applier.applied_index
+@pytest.mark.parametrize("takes_snapshot", [False, True])
+def test_a_follower_saves_the_last_copy_of_a_payload_from_the_log_that_it_replaces(
+    group: Group, takes_snapshot: bool
+) -> None:
+    group.restart_follower()
+    group.follower.snapshotter.is_requested = takes_snapshot
     for name in (group.leader, group.other):
         group.backlog.damage(name, 7)
 
     group.world.mend()
     group.wait_installed()
 
+    assert group.follower.snapshotter.taken == takes_snapshot
     assert not group.follower.payloads.files.damaged
+    leader = group.backlog.replica(group.leader)
+    group.world.until(lambda: group.lagging in leader.connected_peers(), 10, "the leader can ask the follower")
     assert group.backlog.drain(at=group.leader) == [*map(text, range(COUNT))]
 
 
-async def test_the_search_of_the_log_reads_batches_and_skips_an_ambiguous_reference() -> None:
-    sent = [b"twice", b"plumless", b"twice", b"buckeroo", b"unwanted"]
-    assert ref_of(b"plumless") == ref_of(b"buckeroo")
-    entry = join_commands([encode_command(Enqueue("q", each)) for each in sent])
+def twin_of(number: int) -> str:
+    """Returns another payload with the length and the checksum of `text(number)`."""
+    checksum = crc32(f'"{text(number)}"'.encode())
+    return with_checksum("x" * (len(text(number)) - FREE_LETTERS), checksum, before=b'"', after=b'"')
 
-    found = await find_by_ref([byte_strings_in(entry)], {ref_of(b"twice"), ref_of(b"plumless")})
 
-    assert found == {ref_of(b"twice"): b"twice"}
+def check_damaged_until_the_other_node_returns(group: Group, message_id: int) -> None:
+    backlog, world = group.backlog, group.world
+    backlog.damage(group.leader, message_id)
+    world.nodes[group.other].kill()
+
+    world.mend()
+    group.wait_installed()
+
+    assert [*group.follower.payloads.files.damaged] == [message_id]
+    world.nodes[group.other].start()
+    world.until(lambda: group.follower.payloads.restored, 20, "the payload is restored")
+    assert backlog.drain(at=group.lagging)[1:] == [*map(text, range(1, COUNT))]
+
+
+def test_a_follower_takes_no_other_payload_with_the_same_checksum_from_its_log() -> None:
+    with backlog_of(0) as backlog:
+        group = Group(backlog, first=twin_of(99))
+        group.restart_follower()
+
+        check_damaged_until_the_other_node_returns(group, 100)
+
+
+def test_a_follower_takes_no_payload_from_an_entry_that_a_later_leader_has_replaced() -> None:
+    with backlog_of(0) as backlog:
+        group = Group(backlog, uncommitted=twin_of(20))
+
+        check_damaged_until_the_other_node_returns(group, 21)
 
 
 @pytest.mark.parametrize("fault", ["timeout", "wrong bytes", "no descriptors"])
