@@ -21,10 +21,14 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
+from math import ceil
 from typing import Any
 from unittest.mock import patch
 
+from mufakat_server.common.net.keepalive import PROBES_MAX
+from mufakat_server.raft.core.progress import ProgressState
 from mufakat_server.raft.storage import DiskFull, StorageError
+from mufakat_server.raft.transport.stream import SILENCE_MS
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.protocols.redis.writes.forwarder import Forwarder
 from mufakat_server.services.simulation.loop import Process
@@ -304,7 +308,20 @@ class Run:
         # A node that is still stopping has to end and start again first. `Nemesis.check_stop` limits its time.
         is_stopping = self.nemesis.is_any_stopping
         stop_s = STOP_US_MAX / 1_000_000 + max(RESTART_S) if is_stopping() else 0
-        self._until(lambda: self.world.all_serve() and not is_stopping(), SERVE_S + stop_s, "all nodes serve again")
+        within_s = SERVE_S + stop_s + self._broken_transfer_s()
+        self._until(lambda: self.world.all_serve() and not is_stopping(), within_s, "all nodes serve again")
+
+    def _broken_transfer_s(self) -> int:
+        """Returns how long a leader may still wait for the reply to a snapshot chunk. If the follower has lost power
+        during the request, only TCP keepalive ends that wait."""
+        silences_ms = [
+            max(SILENCE_MS, node.context.settings.election_timeout_max_ms)
+            for node in self.world.nodes.values()
+            if node.context
+            for replica in node.context.nodes.values()
+            if any(each.state is ProgressState.SNAPSHOT for each in replica.core.progress.values())
+        ]
+        return ceil(max(silences_ms) / 1000) + PROBES_MAX if silences_ms else 0
 
     def _clear(self) -> None:
         """Checks that abandoned locks, messages and leases disappear, and runs the trials."""
