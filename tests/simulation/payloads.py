@@ -2,13 +2,15 @@
 
 The ordinary queue clients compare each payload that they receive with what was sent. That is not enough, because a
 node hides a lost payload by fetching it from a peer. So the checks here look at the files of each node.
+Many payloads share their length and checksum with others, so a node that mistakes one for another is noticed.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import cycle
 from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
@@ -16,7 +18,7 @@ from unittest.mock import patch
 from mufakat_server.raft.core import snapshotting
 from mufakat_server.raft.disk import DiskClosed
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.payload_refs import Listed, PayloadRef, listed_in_all
+from mufakat_server.raft.payload_refs import Listed, Payload, PayloadRef, listed_in_all
 from mufakat_server.raft.payloads import keeper
 from mufakat_server.raft.payloads.copying import PayloadCopy
 from mufakat_server.raft.payloads.verifying import PayloadVerifier
@@ -27,6 +29,7 @@ from mufakat_server.raft.storage.payloads import Payloads
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.queue.local.loading import PayloadLoader
 from mufakat_server.services.simulation.node import Node
+from tests.collisions import with_checksum
 from tests.simulation.client import NotDone, Unknown
 from tests.simulation.queue_clients import QueueClient
 from tests.simulation.queue_history import UnknownReceive
@@ -36,6 +39,10 @@ if TYPE_CHECKING:
 
 #: The queues together get this many messages before the faults begin, and then a batch after each pause.
 FIRST_BACKLOG, BATCH, PAUSE_S = 80, 10, 0.3
+#: Choices for the number of checksums that the colliding payloads share.
+CHECKSUM_COUNTS = (4, 16, 48)
+#: The names in these payloads are padded to this length.
+NAME_LENGTH = 16
 DAMAGES = ("bit flipped", "truncated", "deleted")
 DELIVERIES = ("payloads: delivered from disk", "payloads: delivered from memory")
 #: The faults that hit a running copy of payloads, each with its target.
@@ -43,18 +50,25 @@ COPY_FAULTS = (
     *((kind, "leader") for kind in ("freeze", "kill", "cut_node", "damage")),
     *((kind, "follower") for kind in ("power_off", "cut_node", "full_disk", "reset_connections")),
 )
+#: The share of the seeds with three or more nodes that run `copy_from_damaged_leader`.
+DAMAGED_LEADER_SHARE = 0.3
+#: Its attempts to enqueue a batch. The client may send one to the follower that was killed.
+PUTS_MAX = 20
 #: Coverage counters that a campaign must reach.
 PAYLOAD_PATHS = (
     *DELIVERIES,
     *(f"payloads: file {damage}" for damage in DAMAGES),
     *(f"payloads: {kind} of the {role} during a copy" for kind, role in COPY_FAULTS if kind != "damage"),
+    "payloads: colliding references",
     "payloads: compaction",
     "payloads: copy",
     "payloads: damage found",
     "payloads: file freed",
+    "payloads: installed with damage",
     "payloads: long copy",
     "payloads: pop repeated",
     "payloads: popped from disk",
+    "payloads: search of the own log",
     "payloads: snapshot loaded",
     "payloads: verification step",
     "log: payloads were restored from peers",
@@ -64,7 +78,6 @@ RARE_PAYLOAD_PATHS = (
     "payloads: compaction with held payloads",
     "payloads: copy abandoned",
     "payloads: damage of the leader during a copy",
-    "payloads: installed with damage",
     "log: a payload file with a damaged index was replaced",
 )
 
@@ -112,16 +125,27 @@ class PayloadChecks:
         self._run = run
         self._world = run.world
         self.client = BacklogClient(run)
-        #: The only node whose files are damaged in this run, and the keys in these files.
+        #: The only node whose files the faults damage, and the keys in these files.
         self._victim: Node | None = None
         self._damaged_keys: set[int] = set()
-        #: The nodes that have installed a snapshot without damaged payloads. They may lack the same keys.
+        #: The nodes that have installed a snapshot without damaged payloads, and an earlier victim. They may lack
+        #: the same keys.
         self._heirs: set[str] = set()
         #: The faults that wait for a copy of payloads. Each is called with the follower and the leader.
         self.copy_faults: list[Callable[[Node, Node], None]] = []
         self._random = Random(f"payloads {run.plan.seed}")
         #: The payloads that were loaded for clients, by `id`. Keeping them prevents the reuse of an `id`.
         self._loaded: dict[int, bytes] = {}
+        self._checksums = cycle(range(self._random.choice(CHECKSUM_COUNTS)))
+        #: The bytes of each key, and the key of each reference, in the first file of any node that had them.
+        self._written: dict[int, bytes] = {}
+        self._first_keys: dict[int, int] = {}
+
+    def colliding(self, name: str) -> dict[str, str]:
+        """Returns a payload for the message with this name. Its length and checksum recur in later payloads."""
+        # A node stores the JSON text as the client has sent it.
+        before, padding = f'{{"n": "{name}", "fill": "'.encode(), "-" * (NAME_LENGTH - len(name))
+        return {"n": name, "fill": with_checksum(padding, next(self._checksums), before=before, after=b'"}')}
 
     # Damage
 
@@ -140,7 +164,10 @@ class PayloadChecks:
         if not files:
             return False
         # The oldest file has the messages that are delivered next.
-        file, damage = random.choice((files[0], random.choice(files))), random.choice(DAMAGES)
+        return self._damage_file(node, random.choice((files[0], random.choice(files))), random)
+
+    def _damage_file(self, node: Node, file: PayloadFile, random: Random) -> bool:
+        damage = random.choice(DAMAGES)
         directory, offset = node.disk.lookup(file.path.parent), random.randrange(file.size)
         inode = directory.entries.get(file.path.name)
         if inode is None or offset >= inode.cached.size:
@@ -178,6 +205,48 @@ class PayloadChecks:
 
     # Checks after the faults
 
+    def copy_from_damaged_leader(self, until: Callable[[Callable[[], bool], str], None]) -> None:
+        """In some seeds, a restarted follower needs a snapshot, and reaches only a leader with damaged files. Its log
+        has some of their payloads, and others with the same checksums. Random faults rarely lead there.
+
+        All payloads must be intact before. `until` runs the world until a condition holds.
+        """
+        world, random, leader = self._world, self._random, self._world.leader("queue")
+        if len(world.nodes) < 3 or leader is None or random.random() >= DAMAGED_LEADER_SHARE:
+            return
+        follower = random.choice([node for node in world.nodes.values() if node is not leader])
+        last_key = max(self._written, default=0)
+
+        def put() -> None:
+            putting = self.client.process.start(self.client.put_new(_queues(self._run)[0], 2 * BATCH), "put")
+            until(putting.done, "the client has a result")
+
+        def has_compacted(index: int) -> bool:
+            _replica(leader).request_snapshot(drop_log=True)
+            return _replica(leader).core.log.compacted_index > index
+
+        put()
+        last_index = _replica(follower).core.log.last_index
+        follower.kill()
+        for _ in range(PUTS_MAX):
+            if _replica(leader).core.log.commit_index <= last_index:
+                put()
+        until(lambda: has_compacted(last_index), "the leader has compacted its log")
+        if self._victim:
+            self._heirs.add(self._victim.name)
+        for file in _replica(leader).payloads.files._by_number.values():
+            if file.keys[-1] > last_key:
+                self._damage_file(leader, file, random)
+        for node in world.nodes.values():
+            if node not in (leader, follower):
+                world.cut(follower.name, node.name)
+        follower.start()
+        until(lambda: follower.is_serving and _replica(follower).applied_index() > last_index, "the copy has ended")
+        world.mend()
+        until(world.all_serve, "all nodes serve again")
+        self.begin_scrub()
+        until(self.are_intact, "all payloads are intact")
+
     def are_intact(self) -> bool:
         """Returns True if each node can read all payloads that its state refers to, and knows of no damage."""
         for replica in map(_replica, self._world.nodes.values()):
@@ -208,18 +277,20 @@ class PayloadChecks:
 
     @contextmanager
     def applied(self) -> Iterator[None]:
-        """Within this context, the run fails if a node lacks a payload that `damage` has not touched."""
+        """Within this context, the run fails if a node lacks a payload that `damage` has not touched, or if two
+        files have different bytes for one key."""
         with ExitStack() as stack:
             for owner, name in (
                 (RaftNode, "start"), (Payloads, "use"), (Payloads, "free"), (Payloads, "check"),
                 (PayloadLoader, "load"), (consuming, "ask"), (PayloadCopy, "_attempt"),
-                (SnapshotReceiving, "_install"),
+                (SnapshotReceiving, "_install"), (Payloads, "_write"),
             ):  # fmt: skip
                 stack.enter_context(_wrapped(owner, name, getattr(self, "_" + name.lstrip("_"))))
             stack.enter_context(_wrapped(keeper.PayloadKeeper, "_free", self._free_later))
             for owner, name, counter in (
                 (PayloadVerifier, "_step", "verification step"), (PayloadCopy, "cancel", "copy abandoned"),
                 (snapshotting, "on_long_copy", "long copy"), (Payloads, "_remove", "file freed"),
+                (snapshotting, "on_offered", "search of the own log"),
             ):  # fmt: skip
                 stack.enter_context(_wrapped(owner, name, self._counting(f"payloads: {counter}")))
             yield
@@ -274,6 +345,14 @@ class PayloadChecks:
         await settled
         await asyncio.sleep(self._random.uniform(0, self._run.plan.freeing_delay_s))
         await free(payload_keeper, settled)
+
+    def _write(self, write, payloads: Payloads, written: Sequence[Payload]) -> None:
+        for key, ref, data in written:
+            if (first := self._written.setdefault(key, data)) != data:
+                self._run.fail(f"a node stores other bytes for payload {key}: {data[:100]!r}, not {first[:100]!r}")
+            if self._written[self._first_keys.setdefault(ref, key)] != data:
+                self._world.count("payloads: colliding references")
+        write(payloads, written)
 
     def _use(self, use, payloads: Payloads, index, manifest) -> None:
         is_first = not payloads.index

@@ -265,6 +265,8 @@ class QueueClient(Client):
             payload, body = {"key": key, "value": value}, {"value": value}
             if key is not None:
                 body["key"] = key
+        elif self.run.payloads and "pad" not in value:
+            payload = body["payload"] = self.run.payloads.colliding(name)
         priority, delay_s, ttl_s = random.choice(PRIORITIES), random.choice(DELAYS_S), random.choice(TTLS_S)
         if ttl_s and ttl_s <= delay_s:
             # The node rejects a TTL that does not exceed the delay.

@@ -371,6 +371,7 @@ class Run:
         """Checks that all damage is repaired, that no message is lost, and that the disk space returns."""
         payloads.begin_scrub()
         self._until(payloads.are_intact, PAYLOADS_S, "all payloads are intact")
+        payloads.copy_from_damaged_leader(lambda holds, what: self._until(holds, PAYLOADS_S, what))
         self._until_told(self.moves, self.moves.are_over, "all moves are over")
         drain = QueueClient(self, "drain")
         self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")

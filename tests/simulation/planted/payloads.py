@@ -1,10 +1,25 @@
 """Planted bugs in the payloads on disk: a node lacks a payload that it needs, or the replicas differ."""
 
+import re
+from collections.abc import Sequence
+
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.payload_refs import Listed, Payload, ref_of
 from tests.simulation.plan import PAYLOADS
 from tests.simulation.planted import Bug
 
 _RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"
 _TABLE = "services.queue.replicated.message_table:MessageTable"
+
+
+def found_by_reference(node: NodeView, wanted: Sequence[Listed]) -> list[Payload]:
+    """Searches the unapplied entries for colliding payloads by length and checksum. Skips ambiguous references."""
+    log, found = node.core.log, {}
+    for index in range(max(log.first_index, node.applier.applied_index + 1), log.last_index + 1):
+        for data in re.findall(rb'{"n": "[^"]*", "fill": "[^"]*"}', log.entry(index).data):
+            found.setdefault(ref_of(data), set()).add(data)
+    return [Payload(key, ref, *found[ref]) for key, ref in wanted if len(found.get(ref, ())) == 1]
+
 
 BUGS = (
     Bug(
@@ -22,6 +37,15 @@ BUGS = (
         "True",
         group=PAYLOADS,
         symptom="a follower installs a snapshot without intact payloads, because a request for them has failed",
+    ),
+    Bug(
+        "payload_is_found_by_its_checksum",
+        "raft.payloads.copying:PayloadCopy._save_from_log",
+        "node = self._node",
+        f"node = self._node; from {__name__} import found_by_reference; "
+        "await node.disk.run_aside(partial(self._files.add, found_by_reference(node, wanted)))",
+        group=PAYLOADS,
+        symptom="a follower stores the bytes of another message, which have the same length and checksum",
     ),
     Bug(
         "fetched_payloads_are_freed",
