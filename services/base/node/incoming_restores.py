@@ -8,9 +8,9 @@ the restore. It never keeps a backup for later, so a node that loses its disk ca
 The sender creates a new group identity (`life`), and finishes only after all initial members have prepared it. No
 disk has then run with that identity before, so no restored node has forgotten a vote.
 
-An interruption can leave the backup on a minority of the members. The others must not get the same identity later,
-because nobody can tell them from members that have run with it and have lost their disks. So the sender asks that
-minority to `undo` the restore, and begins again with a new identity.
+An interruption can leave the backup on a minority of the members. The other members must not get the same identity
+later, because they may have run with it and then lost their disks. So the sender asks that minority to `undo` the
+restore, and begins again with a new identity.
 """
 
 import asyncio
