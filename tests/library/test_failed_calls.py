@@ -263,6 +263,15 @@ async def test_blocking_request_is_repeated_after_a_long_wait(suspend):
         assert (await client.ask("lock.acquire", {"key": "k", "wait": 3600}, wait=3600))["token"] == 1
 
 
+async def test_blocking_pop_is_not_repeated_after_its_key_may_have_expired(suspend):
+    """The wait may have ended at once."""
+    async with scripted(queue_pop=lambda _: suspend(1000) or UNKNOWN) as (client, node):
+        with pytest.raises(OutcomeUnknown):
+            await client.ask("queue.pop", {"queue": "q", "wait": 3600}, wait=3600)
+
+        assert len(node.asked) == 1
+
+
 @pytest.mark.parametrize("path", ["blocking"], indirect=True)
 @pytest.mark.parametrize("required", [False, True])
 async def test_pause_during_a_cached_call_is_not_taken_for_an_outage(path, pause, required, caplog):

@@ -200,7 +200,7 @@ class Calls:
                     if tried is not None:
                         is_unknown |= tried.is_unknown
                         if tried.is_unknown and key is not None:
-                            expires_s = min(expires_s, tried.sent_s + _repeat_seconds(key, body, wait))
+                            expires_s = min(expires_s, tried.sent_s + _repeat_seconds(operation, key, body, wait))
                         no_majority = tried if tried.error.reason == "no_quorum" else no_majority
                         left_s = min(until_s - loop.time(), expires_s - now_s())
                         if key is not None and not is_unknown and tried is no_majority:
@@ -286,11 +286,12 @@ class Calls:
         raise error_of(body)
 
 
-def _repeat_seconds(key: str, body: Mapping[str, Any], wait: float) -> float:
+def _repeat_seconds(operation: str, key: str, body: Mapping[str, Any], wait: float) -> float:
     """Returns how long after its start a request may be repeated, if it may have been executed."""
     seconds = AUTOMATIC_SECONDS_MAX if key.startswith(AUTOMATIC_PREFIX) else KEY_SECONDS_MAX
-    # The cluster stores the key of a blocking request only when its wait ends.
-    return seconds + wait if "wait" in body else seconds
+    # The cluster stores the key of a blocking request when its wait ends, which may be early. A second acquisition or
+    # delivery does no harm, but a second pop would remove another message.
+    return seconds + wait if "wait" in body and operation != "queue.pop" else seconds
 
 
 def _pause_s(attempt: int, tried: FailedAttempt, left_s: float) -> float | None:
