@@ -201,7 +201,8 @@ class Joining:
         """Copies the identity and the members from the log to their files. The group works without these copies."""
         node, core = self._node, self._node.core
         try:
-            if node.life != self._saved_life and is_life(node.life):
+            # The file also shows that the log has had entries, so it must not be durable before them.
+            if node.life != self._saved_life and is_life(node.life) and core.log.durable_index:
                 self._saved_life = node.life
                 await asyncio.to_thread(save_life, self._directory, node.life, files=self._files)
             if self._members_file is None or not node.leads or core.log.commit_index < core.term_start_index:

@@ -143,7 +143,8 @@ class Applicant:
         start = JoinReply(EMPTY, max((reply.term for reply in replies.values()), default=0), core.id)
         if self.reason:
             # An invited disk must not create a group either, so `may_found` does not change.
-            return start if any(reply.invites for reply in replies.values()) else None
+            is_invited = any(reply.invites for reply in replies.values())
+            return start if is_invited and not standing.has_had_entries else None
         if not standing.may_found:
             # A node that has left since its request may return with another disk.
             standing.empty_disks = {id: reply.incarnation for id, reply in replies.items() if reply.incarnation}

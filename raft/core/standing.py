@@ -33,6 +33,8 @@ class Standing:
     life: str = ""
     #: The reason why this disk must join an existing group. Empty once its log contains its admission.
     joining: str = ""
+    #: True if the directory's files show that its log has had entries. If that log is empty, the disk has lost them.
+    has_had_entries: bool = False
     #: True if a leader has admitted this disk since the node started.
     is_admitted: bool = False
     #: False if this node must not help to elect a node with an empty log, because the group may exist already.

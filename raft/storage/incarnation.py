@@ -114,8 +114,9 @@ def load_standing(
 ) -> Standing:
     """Reads the files INCARNATION, LIFE and JOINING. See `take_incarnation` for arguments and errors."""
     incarnation = take_incarnation(directory, fresh=recovered.fresh, files=files, random=random)
-    life = _life_of(recovered, load_life(directory, fresh=recovered.fresh, files=files))
-    return Standing(incarnation, life, read_line(files, directory / JOINING_NAME, _JOINING))
+    saved = load_life(directory, fresh=recovered.fresh, files=files)
+    joining = read_line(files, directory / JOINING_NAME, _JOINING)
+    return Standing(incarnation, _life_of(recovered, saved), joining, has_had_entries=bool(saved))
 
 
 def _life_of(recovered: Recovered, saved: str) -> str:

@@ -66,6 +66,20 @@ def test_another_disk_of_a_bound_id_is_not_invited():
     assert not model.nodes["c"].takes_part
 
 
+def test_disk_whose_log_was_emptied_by_damage_gives_no_vote():
+    """It may have acknowledged entries that only the stopped node still has."""
+    model = after_power_loss()
+    model.settle()
+    model.stop("b")
+    model.settle()
+
+    model.start("c")
+    model.nodes["c"].standing.has_had_entries = True
+    model.settle()
+
+    assert not model.nodes["c"].takes_part
+
+
 def test_restored_group_invites_no_disk():
     """Its other members may lack the binding. They would count the vote as that of the lost disk."""
     model = Model("abc", "backup")

@@ -102,3 +102,14 @@ def test_reason_to_join_is_read_from_its_file_and_an_identity_needs_its_entry(tm
 
     assert (before.joining, before.life) == (joining, "")
     assert load_standing(tmp_path, read_directory(tmp_path)).joining == ""
+
+
+def test_the_identity_file_shows_that_an_empty_log_has_had_entries(tmp_path):
+    def has_had_entries():
+        storage, recovered = open_storage(tmp_path)
+        storage.close()
+        return load_standing(tmp_path, recovered).has_had_entries
+
+    assert [has_had_entries(), has_had_entries()] == [False, False]
+    save_life(tmp_path, LIFE)
+    assert has_had_entries()
