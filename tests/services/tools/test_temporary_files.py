@@ -11,7 +11,8 @@ from mufakat_server.services.tools.launcher.recovery.temporary_files import dele
 
 def test_a_folder_is_kept_while_its_command_runs(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    abandoned, foreign, link = (tmp_path / name for name in ("mufakat-copy-a", "mufakat-b", "mufakat-copy-c"))
+    names = ("mufakat-a.deleted-when-unlocked", "mufakat-copy", "mufakat-b.deleted-when-unlocked")
+    abandoned, foreign, link = (tmp_path / name for name in names)
     for folder in (abandoned, foreign):
         folder.mkdir()
         (folder / "file").touch()

@@ -20,7 +20,8 @@ if sys.platform != "win32":
 #: On a file system without locks, a temporary file counts as abandoned if it has not changed for this long.
 UNCHANGED_SECONDS_MAX = 3_600
 
-_FOLDER_PREFIX = "mufakat-copy-"
+#: TMPDIR is shared, so these folders need a name that no user would choose.
+_FOLDER_PREFIX, _FOLDER_SUFFIX = "mufakat-", ".deleted-when-unlocked"
 
 
 @contextmanager
@@ -46,8 +47,8 @@ def delete_abandoned(paths: Iterable[Path]) -> None:
 @contextmanager
 def temporary_folder() -> Iterator[Path]:
     """Yields a new private folder in TMPDIR. Raises OSError."""
-    delete_abandoned(Path(tempfile.gettempdir()).glob(f"{_FOLDER_PREFIX}*"))
-    with tempfile.TemporaryDirectory(prefix=_FOLDER_PREFIX) as name, in_use(Path(name)):
+    delete_abandoned(Path(tempfile.gettempdir()).glob(f"{_FOLDER_PREFIX}*{_FOLDER_SUFFIX}"))
+    with tempfile.TemporaryDirectory(_FOLDER_SUFFIX, _FOLDER_PREFIX) as name, in_use(Path(name)):
         yield Path(name)
 
 
