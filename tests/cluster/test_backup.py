@@ -111,14 +111,11 @@ def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
     file, cluster = backup_in(tmp_path, "lock"), "n1=127.0.0.1:8001,n2=127.0.0.1:8002"
 
     restore_node(file, tmp_path / "n1", cluster)
-    first = capsys.readouterr().out
-    restore_node(file, tmp_path / "n1", cluster)
-    assert capsys.readouterr().out == first
-    with pytest.raises(Conflict):
-        restore_node(file, tmp_path / "n1", "n1=127.0.0.1:8001")
+    told = re.search(r"with `--life (\S+)`", capsys.readouterr().out)
+    with pytest.raises(Conflict, match=f"If no node has started since that restore, .* `--life {told[1]}`"):
+        restore_node(file, tmp_path / "n1", cluster)
     with pytest.raises(UsageError, match="--cluster"):
         restore_node(file, tmp_path / "n2", "n1")
-    told = re.search(r"with `--life (\S+)`", first)
     restore_node(file, tmp_path / "n2", cluster, life=told[1])
     with pytest.raises(ClusterError, match="not the `--life` value of a restore of this backup"):
         restore_node(file, tmp_path / "n3", cluster, life="l1")
@@ -127,5 +124,5 @@ def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
     assert len(snapshots) == 2
     assert len(set(snapshots)) == 1
     (tmp_path / "n1" / "lock" / "INCARNATION").touch()
-    with pytest.raises(Conflict):
+    with pytest.raises(Conflict, match=r"delete it first\.$"):
         restore_node(file, tmp_path / "n1", cluster)

@@ -137,6 +137,8 @@ class Wipe(OnLocalCluster):
 
 
 class RestoreOneNode(Scenario):
+    nothing_to_do = "has this backup already"
+
     def set_up(self):
         write_node(self.folder / "original")
         backup, self.data_dir = self.folder / "all.zip", self.folder / "data"

@@ -99,6 +99,23 @@ def test_the_advice_repeats_the_chosen_group(tmp_path):
     assert "--topology combined --group lock`" in unfinished_restore(tmp_path)
 
 
+def test_a_finished_restore_of_one_group_is_not_reported_as_a_new_one(tmp_path):
+    """Its counters date from the earlier restore."""
+    restore_into(tmp_path)
+
+    with pytest.raises(Conflict, match="The group lock has this backup already"):
+        restore_into(tmp_path)
+
+
+def test_abandon_names_the_groups_that_keep_their_data(tmp_path, capsys):
+    restore_into(tmp_path)
+    interrupt(tmp_path, after=1, file="queue")
+
+    abandon_restore(Home(tmp_path))
+
+    assert "These groups still have data: lock." in capsys.readouterr().out
+
+
 def test_a_group_that_lacks_a_folder_does_not_count_as_restored(tmp_path):
     """The missing node may have run. It must not get the same group identity again."""
     restore_into(tmp_path)

@@ -66,7 +66,10 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "", *, group: s
         if pending and not _is_resumed_by(pending, topology, backups):
             raise Conflict(f"Another restore has to be finished first. {pending}")
         begun = pending.groups if pending else {}
-        plans = {name: _plan(home, topology, backup, begun.get(name)) for name, backup in backups.items()}
+        plans = {
+            name: _plan(home, topology, backup, begun.get(name), may_skip=len(backups) > 1)
+            for name, backup in backups.items()
+        }
         groups = {name: plan for name, plan in plans.items() if plan is not None}
         if groups:
             write_journal(home.root, Restoring(topology.name, argument or str(file.absolute()), groups, group))
@@ -90,11 +93,14 @@ def _is_resumed_by(pending: Restoring, topology: Topology, backups: Mapping[str,
     return is_same_data and pending.topology == topology.name
 
 
-def _plan(home: Home, topology: Topology, backup: Backup, begun: RestoringGroup | None) -> RestoringGroup | None:
-    """Returns None if the group has this backup and has not run since. Raises Conflict if it has other data.
+def _plan(
+    home: Home, topology: Topology, backup: Backup, begun: RestoringGroup | None, *, may_skip: bool
+) -> RestoringGroup | None:
+    """Returns None for a skipped group. Raises Conflict if the group has data from elsewhere than `begun`.
 
     Args:
         begun: the plan of the interrupted command.
+        may_skip: skip the group if it has this backup, and has not run since.
     """
     name = backup.head.group
     folders = {node.id: home.node_folder(topology, node) / "data" / name for node in topology.members(name)}
@@ -105,10 +111,11 @@ def _plan(home: Home, topology: Topology, backup: Backup, begun: RestoringGroup 
         return begun
     with reading_under(home.root):
         life = unused_life(backup, filled, list(folders)) if {*filled} == {*folders.values()} else ""
-    if life:
-        echo(f"The group {name} has this backup already, with the group identity {life}.")
+    unused = f"The group {name} has this backup already, with the group identity {life}." if life else ""
+    if unused and may_skip:
+        echo(unused)
         return None
-    _check_empty(filled)
+    _check_empty(filled, unused)
     relative = {id: str(folder.relative_to(home.root)) for id, folder in folders.items()}
     return RestoringGroup(backup.checksum, restored_life(backup.checksum), relative)
 
@@ -187,6 +194,9 @@ def abandon_restore(home: Home) -> None:
     ids = ", ".join(dict.fromkeys(published.values()))
     removed = f"Its data on {ids} was removed" if ids else "It had written nothing"
     echo(f"The restore of {pending.subject} was abandoned. {removed}.")
+    topology = TOPOLOGIES[pending.topology]
+    if kept := [name for name in topology.groups() if not all(map(is_empty, _group_folders(home, topology, name)))]:
+        echo(f"These groups still have data: {', '.join(kept)}.")
 
 
 def _remove_restored(folder: Path, *, is_published: bool) -> None:
@@ -226,19 +236,23 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "", na
             f"{file} has several groups. Choose one with `--group`, or restore all into running nodes with `--node`."
         )
     folder = data_dir / backup.head.group
-    with reading_under(folder):
-        # The command may have been interrupted after its last change, before it printed the identity.
-        restored = unused_life(backup, [folder], voters)
-    if not restored or life not in ("", restored):
-        group = _load(backup, life)
-        _check_empty([] if is_empty(folder) else [folder])
-        _write(group, [folder], voters)
-        restored = group.life
+    group = _load(backup, life)
+    if not is_empty(folder):
+        with reading_under(folder):
+            earlier = unused_life(backup, [folder], voters)
+        # The command may have been killed before it printed the identity. Only the operator knows whether other nodes
+        # have run with it. If they have, a second use would repeat their fencing tokens.
+        advice = (
+            f"It has this backup already, with the group identity {earlier}. If no node has started since that "
+            f"restore, continue on the other nodes with `--life {earlier}`."
+        )
+        _check_empty([folder], advice if earlier else "")
+    _write(group, [folder], voters)
     echo(describe_backup(backup))
     echo(RESTORE_EFFECTS[backup.head.group])
-    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {restored}.")
+    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {group.life}.")
     if not life and len(voters) > 1:
-        echo(f"Repeat this on the other nodes with `--life {restored}` before you start any node.")
+        echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
 
 
 def check_backup(file: Path) -> None:
@@ -292,9 +306,9 @@ def _write(group: RestorableGroup, folders: Sequence[Path], voters: Sequence[str
         ) from error
 
 
-def _check_empty(filled: Sequence[Path]) -> None:
+def _check_empty(filled: Sequence[Path], note: str = "") -> None:
     if filled:
         raise Conflict(
             "A backup can only be restored into an empty cluster, but there is data in "
-            f"{', '.join(map(str, filled))}. If it is not needed, move it away or delete it first."
+            f"{', '.join(map(str, filled))}. If it is not needed, move it away or delete it first. {note}".rstrip()
         )
