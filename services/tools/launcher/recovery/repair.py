@@ -105,10 +105,14 @@ def _replace_groups(damaged: Reached, find_helper: Callable[[str], Reached]) -> 
     helpers = {group: find_helper(group) for group in problems}
     for group, (client, report) in helpers.items():
         # A group rejects a known member whose data was replaced, so remove the node and add it again.
-        # An interrupted repair may have removed it already.
         known = (report.addresses, damaged.report.initial_members, damaged.report.added_nodes)
         address = next(filter(None, (each.get(node_id) for each in known)), str(damaged.client))
-        client.ask("/admin/members", {"remove": {"id": node_id, "group": group}}, accepted="not_a_member")
+        removal = {"remove": {"id": node_id, "group": group}}
+        if not client.ask("/admin/members", removal, accepted="not_a_member")["ok"]:
+            echo(
+                f"Note: {node_id} was no member of {group}, as after an interrupted repair. If you have removed it on "
+                f"purpose, run `mufakat member remove {node_id} --group {group}` again afterwards."
+            )
         client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
         echo(f"{node_id} was added to {group} again.")
     for group, aside in damaged.client.ask("/admin/repair", {})["put_aside"].items():

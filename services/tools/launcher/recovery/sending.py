@@ -109,10 +109,10 @@ def _wait_for_members(
             try:
                 nodes = survey(remote, reach(remote))
                 members = {each.head.group: _initial_members(nodes, each.head.group) for each in backups}
-                stranded = [(each, node) for each in backups for node in _stranded(each, members[each.head.group])]
-                if not stranded:
+                groups = {each.head.group: _stranded(each, members[each.head.group]) for each in backups}
+                if not (stranded := [(group, node) for group, found in groups.items() for node in found]):
                     return members
-                problem = _undo(*stranded[0])
+                problem = _undo(stranded)
             except Conflict:
                 raise
             except ClusterError as error:
@@ -144,16 +144,17 @@ def _has_only(backup: Backup, state: GroupReport | None) -> bool:
     return state.last_index == first_index(backup, life)
 
 
-def _undo(backup: Backup, node: Reached) -> str:
-    """Asks a node to restart without the backup. Returns what the command then waits for."""
-    group, id = backup.head.group, node.report.id
-    state = node.report.groups[group]
+def _undo(stranded: Sequence[tuple[str, Reached]]) -> str:
+    """Asks the first node to restart without its group. Returns what the command then waits for."""
+    group, node = stranded[0]
+    id, state = node.report.id, node.report.groups[group]
     try:
         node.client.ask("/admin/restore/undo", {"group": group, "life": state.life, "index": state.last_index})
     except ClusterError as error:
+        places = ", ".join(f"`{name}` on {each.report.id}" for name, each in stranded)
         raise ClusterError(
-            f"An interrupted restore has left `{group}` on {id}, which cannot remove it: {error} Stop {id}, move "
-            "that folder out of its data directory, and start it."
+            f"{id} cannot undo the interrupted restore: {error} Move these folders away while their node is stopped: "
+            f"{places}."
         ) from error
     return f"{id} restarts to undo the interrupted restore of `{group}`."
 
