@@ -20,6 +20,7 @@ from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS, REAL_FILES
 
 from .errors import ClusterError
 from .home import temporary_file_of, write_file
+from .topology import TOPOLOGIES
 
 JOURNAL_NAME = "restoring.json"
 WIPING_NAME = "wiping"
@@ -83,6 +84,8 @@ def read_journal(home_root: Path) -> Restoring | None:
         if "groups" not in fields:
             # Releases up to 0.3.0 write the fields of one group at the top level.
             fields = {**fields, "groups": {fields["group"]: fields}}
+        if fields["topology"] not in TOPOLOGIES:
+            raise ValueError("unknown topology")
         return msgspec.convert(fields, Restoring)
     except FileNotFoundError:
         return None

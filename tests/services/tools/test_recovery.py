@@ -258,6 +258,15 @@ def test_the_advised_command_finishes_all_groups_of_the_recovery(tmp_path):
     assert [voters_of(data / group) for group in ("lock", "cache")] == [("node1",)] * 2
 
 
+def test_a_backup_of_the_disk_fails_while_a_group_lacks_its_folder(tmp_path):
+    data = node_data(tmp_path, "lock", "cache")
+    interrupt(data / "lock")
+
+    result = run("backup", "--data-dir", data, tmp_path / "all.zip")
+
+    assert result.exit_code == 1 and "`mufakat recover" in told(result)
+
+
 def test_the_incomplete_folder_of_another_recovery_is_not_used(tmp_path, monkeypatch):
     """The two recoveries began in the same second."""
     data = node_data(tmp_path, "lock", "cache")

@@ -21,7 +21,9 @@ from mufakat_server.common.settings.parsers import GROUPS
 from mufakat_server.raft.storage import CorruptPayloads, StorageError
 from mufakat_server.raft.storage.backup import Backup, BackupEncoder, BackupEnds, BackupHead
 from mufakat_server.raft.storage.cluster import load_cluster_id
+from mufakat_server.raft.storage.files import REAL_FILES
 from mufakat_server.raft.storage.reading import reading
+from mufakat_server.raft.storage.side_directories import check_recovered
 from mufakat_server.services.base.version import VERSION
 
 from ..access import call
@@ -275,6 +277,9 @@ def back_up_disk(root: Path, group: str, file: Path | BinaryIO, *, node: str = "
             raise UsageError(f"{file} is inside {root}, which must not be changed. Choose a FILE outside it.")
     node = checked_id(node)
     with reading_under(root):
+        for name in [group] if group else GROUPS:
+            # The backup would silently lack a group that is between its two folders.
+            check_recovered(root / name, files=REAL_FILES)
         folders = group_folders(root, group)
     with ExitStack() as stack:
         groups = {name: stack.enter_context(closing(pieces(name, folder))) for name, folder in folders.items()}

@@ -110,8 +110,8 @@ def _replace_groups(damaged: Reached, find_helper: Callable[[str], Reached]) -> 
         removal = {"remove": {"id": node_id, "group": group}}
         if not client.ask("/admin/members", removal, accepted="not_a_member")["ok"]:
             echo(
-                f"Note: {node_id} was no member of {group}, as after an interrupted repair. If you have removed it on "
-                f"purpose, run `mufakat member remove {node_id} --group {group}` again afterwards."
+                f"Note: {node_id} was no member of {group}, as after an interrupted repair. If you have removed it "
+                f"on purpose, run `mufakat member remove {node_id} --group {group}` again afterwards."
             )
         client.ask("/admin/members", {"add": {"id": node_id, "address": address, "group": group}})
         echo(f"{node_id} was added to {group} again.")
