@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.raft.core import founding
-from tests.raft.admission.model import Model
+from tests.raft.admission.model import Broken, Model
 
 
 def after_power_loss(ids: str = "abc", minority: str = "c") -> Model:
@@ -75,7 +75,8 @@ def test_disk_whose_log_was_emptied_by_damage_gives_no_vote():
 
     model.start("c")
     model.nodes["c"].standing.has_had_entries = True
-    model.settle()
+    with pytest.raises(Broken, match="elect no leader"):
+        model.settle()
 
     assert not model.nodes["c"].takes_part
 
