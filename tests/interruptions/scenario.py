@@ -1,5 +1,6 @@
 """Defines what the test of killed commands needs to know about one command."""
 
+import os
 import re
 from contextlib import ExitStack
 from pathlib import Path
@@ -53,6 +54,8 @@ class Scenario:
 
     def paths(self) -> set[str]:
         """Returns all paths outside the folders of groups. `#` replaces times, process ids and random digits."""
-        found = (path.relative_to(self.folder) for path in self.folder.rglob("*"))
+        # Unlike `rglob`, this accepts that a node deletes a folder in the meantime.
+        listed = ((root, name) for root, folders, files in os.walk(self.folder) for name in (*folders, *files))
+        found = (Path(root, name).relative_to(self.folder) for root, name in listed)
         outside = (path for path in found if not any(part.partition(".")[0] in GROUPS for part in path.parts[:-1]))
         return {re.sub(r"\d[\dT-]{2,}", "#", str(path)) for path in outside}

@@ -54,7 +54,7 @@ def own_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
 
 
-@pytest.mark.nightly_except("restore, two groups", "restore --data-dir", "recover", "down --wipe", "backup --*")
+@pytest.mark.nightly_except("restore, two groups", "restore --[ad]*", "recover", "down --wipe", "backup --*")
 @pytest.mark.parametrize(("name", "kind"), CASES)
 def test_a_killed_command_can_be_repeated(name, kind, tmp_path):
     points = kill_at_each_step(kind, tmp_path)
