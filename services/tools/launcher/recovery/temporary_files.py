@@ -7,15 +7,16 @@ ends in any way. Such files can be as large as a backup, so the next command del
 import os
 import shutil
 import stat
-import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-if sys.platform != "win32":
+try:
     import fcntl
+except ImportError:  # Windows.
+    fcntl = None  # type: ignore[assignment]  # mypy expects a module
 
 #: On a file system without locks, a temporary file counts as abandoned if it has not changed for this long.
 UNCHANGED_SECONDS_MAX = 3_600
@@ -65,7 +66,7 @@ def _is_abandoned(path: Path, status: os.stat_result) -> bool:
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
     """Raises BlockingIOError if another command has the lock, and another OSError if the path cannot be locked."""
-    if sys.platform == "win32":
+    if fcntl is None:
         raise OSError("Windows has no `flock`")
     # NFS locks a file only if it is open for writing.
     descriptor = os.open(path, os.O_RDONLY if path.is_dir() else os.O_WRONLY)
