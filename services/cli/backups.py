@@ -97,9 +97,9 @@ def _target(file: str, keep: int | None) -> Iterator[Path | BinaryIO]:
             yield output
     elif keep:
         delete_partial(Path(file), NAME_PATTERN)
-        newest = Path(file) / dated_name()
+        newest, earlier = Path(file) / dated_name(), set(Path(file).iterdir())
         yield newest
-        delete_older(newest, keep)
+        delete_older(newest, keep, earlier)
     else:
         yield Path(file)
 

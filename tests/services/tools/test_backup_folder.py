@@ -30,7 +30,7 @@ def nightly(tmp_path, tmp_path_factory, monkeypatch):
         day, lives = next(days), {"lock": lock, "cache": cache}
         file = tmp_path / f"mufakat-202601{day:02}T000000Z.zip"
         file.write_bytes(archive_of(lives, backup=lambda it: backup_of(it, lives[it], index=day, is_empty=is_empty)))
-        delete_older(file, keep=2)
+        delete_older(file, keep=2, earlier={*tmp_path.iterdir()})
         return file
 
     return back_up
@@ -150,11 +150,35 @@ def test_retention_deletes_only_its_own_old_files_and_never_the_new_one(tmp_path
     with in_use(others[2]):
         delete_partial(tmp_path, NAME_PATTERN)
     # The clock was set back, so the new file has an early name.
-    delete_older(dated[1], keep=2)
+    delete_older(dated[1], keep=2, earlier=dated)
 
     assert {*tmp_path.iterdir()} == {dated[1], dated[3], *others}
     with readable(str(tmp_path)) as newest:
         assert newest == dated[3]
+
+
+def test_overlapping_commands_do_not_delete_each_others_backups(tmp_path, tmp_path_factory, monkeypatch):
+    old, slow, fast, later = (tmp_path / f"mufakat-202{year}0101T000000Z.zip" for year in range(1, 5))
+    old.write_bytes(archive_of())
+    names = (each.name for each in (slow, fast, later))
+
+    def back_up():
+        assert run("backup", "--keep", "1", tmp_path).exit_code == 0
+
+    def take_backup(context, group, target, address):
+        if target == slow:
+            back_up()
+        target.write_bytes(archive_of())
+        return []
+
+    monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path_factory.mktemp("home")))
+    monkeypatch.setattr("mufakat_server.services.cli.backups.dated_name", lambda: next(names))
+    monkeypatch.setattr("mufakat_server.services.cli.backups.take_backup", take_backup)
+
+    back_up()
+    assert {*tmp_path.iterdir()} == {slow, fast}
+    back_up()
+    assert {*tmp_path.iterdir()} == {later}
 
 
 def test_retention_keeps_a_backup_with_a_group_that_the_new_one_lacks(tmp_path):
@@ -163,5 +187,5 @@ def test_retention_keeps_a_backup_with_a_group_that_the_new_one_lacks(tmp_path):
     new.write_bytes(archive_of(["lock"]))
 
     with pytest.raises(ClusterError, match=r"also has cache\.backup, queue\.backup"):
-        delete_older(new, keep=1)
+        delete_older(new, keep=1, earlier=[old])
     assert old.exists()

@@ -76,15 +76,19 @@ def check_newest(newest: Path, restoring: Collection[str] = ()) -> None:
         warn(f"{text} {newest.name} may lack that data.")
 
 
-def delete_older(newest: Path, keep: int) -> None:
+def delete_older(newest: Path, keep: int, earlier: Collection[Path]) -> None:
     """Keeps `keep` archives in the folder of `newest`, which is always among them, and protected or unreadable ones.
+
+    `earlier` lists the files from before the backup. Later archives stay, because two overlapping commands would
+    otherwise delete each other's archives.
 
     Raises ClusterError instead of deleting a group that `newest` lacks.
     """
     protected = _protected(newest)
     for text in _describe(protected):
         warn(f"{text} The cluster may have lost that data, so the file is kept. Delete it if you do not need it.")
-    others, spared = _others(newest), {each.path for each in protected}
+    others = [each for each in _others(newest) if each in earlier]
+    spared = {each.path for each in protected}
     for each in _unreadable(others):
         warn(f"{each} cannot be read, so it is kept. `mufakat verify-backup` shows why.")
         spared.add(each)
