@@ -96,8 +96,10 @@ def _target(file: str, keep: int | None) -> Iterator[Path | BinaryIO]:
         with standard_output() as output:
             yield output
     elif keep:
-        delete_partial(Path(file), NAME_PATTERN)
-        newest, earlier = Path(file) / dated_name(), set(Path(file).iterdir())
+        folder = Path(file)
+        delete_partial(folder, NAME_PATTERN)
+        earlier = set(folder.glob(NAME_PATTERN))
+        newest = folder / dated_name()
         yield newest
         delete_older(newest, keep, earlier)
     else:

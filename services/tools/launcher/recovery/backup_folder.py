@@ -77,10 +77,10 @@ def check_newest(newest: Path, restoring: Collection[str] = ()) -> None:
 
 
 def delete_older(newest: Path, keep: int, earlier: Collection[Path]) -> None:
-    """Keeps `keep` archives in the folder of `newest`, which is always among them, and protected or unreadable ones.
+    """Deletes old archives until `keep` remain, including `newest`. Protected and unreadable archives also stay.
 
-    `earlier` lists the files from before the backup. Later archives stay, because two overlapping commands would
-    otherwise delete each other's archives.
+    `earlier` lists the archives that existed when the backup began. Only these are counted and deleted, because two
+    overlapping commands would otherwise delete each other's archives.
 
     Raises ClusterError instead of deleting a group that `newest` lacks.
     """

@@ -1,4 +1,4 @@
-"""Tells the temporary files of killed commands from those of running commands, and deletes the former.
+"""Deletes the temporary files of killed commands, and protects those of running commands.
 
 A command holds a file lock on each of its temporary files and folders. The system releases that lock when the command
 ends in any way. Such files can be as large as a backup, so the next command deletes them.
