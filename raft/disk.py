@@ -54,8 +54,6 @@ class DiskStatistics:
     waiting: int
     #: Time spent on the current batch, or 0.0 if the disk is idle. The value keeps growing if the disk hangs.
     busy_seconds: float
-    #: True while a batch waits for free disk space.
-    full: bool
 
 
 class _Write(Struct, frozen=True):
@@ -126,7 +124,6 @@ class DiskQueue:
         #: True if the log was written to since it was last sealed. Log thread only.
         self._unsealed = False
         self._failure_reported = False
-        self._full = False
         self._batches = 0
         self._written_bytes = 0
         #: Monotonic start time of the current batch, or 0.0 if the disk is idle. The log thread sets it.
@@ -222,7 +219,7 @@ class DiskQueue:
     def statistics(self) -> DiskStatistics:
         since = self._busy_since
         busy_seconds = self.threads.monotonic() - since if since else 0.0
-        return DiskStatistics(self._batches, self._written_bytes, self.waiting, busy_seconds, self._full)
+        return DiskStatistics(self._batches, self._written_bytes, self.waiting, busy_seconds)
 
     # Methods that run on the background threads
 
@@ -277,7 +274,7 @@ class DiskQueue:
             except DiskFull:
                 if not full:
                     full = True
-                    self._call_loop(self._on_full_changed, True)
+                    self._call_loop(self._on_full, True)
                 if self.threads.monotonic() - began >= FULL_PATIENCE_SECONDS:
                     self._storage.remove_older_snapshot()
                 if self._closing.wait(self._full_retry_seconds):
@@ -286,7 +283,7 @@ class DiskQueue:
         self._busy_since = 0.0
         self._unsealed = self._unsealed or written > 0
         if full:
-            self._call_loop(self._on_full_changed, False)
+            self._call_loop(self._on_full, False)
         self._call_loop(self._on_written, batch, written, seconds)
 
     def _run_task(self, task: _Task) -> None:
@@ -356,10 +353,6 @@ class DiskQueue:
         except Exception as error:  # Fatal, because the remaining callbacks of the batch would be lost.
             self._failed.set()
             self._on_failure(error)
-
-    def _on_full_changed(self, full: bool) -> None:
-        self._full = full
-        self._on_full(full)
 
     def _on_failure(self, error: BaseException) -> None:
         if self._failure_reported:

@@ -560,8 +560,7 @@ class RaftNode(Driver[StateMachineT]):
 
     def why_no_leader(self) -> RaftError:
         why = self.why_loading() or why_no_leader(self)
-        is_log_full = isinstance(why, NoLeader) and self.leads and self.core.append_bytes_left == 0
-        return StorageFailed(_DISK_FULL) if is_log_full else why
+        return StorageFailed(_DISK_FULL) if isinstance(why, NoLeader) and self.core.is_log_full else why
 
     def why_loading(self) -> RaftError | None:
         return self.loading.refusal()

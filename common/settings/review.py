@@ -5,6 +5,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
 
+from ..system.memory import PROCESS_BYTES
 from .config import SETTINGS, Settings
 from .parsers import JOINED_PROBLEM, JOINED_SETTING, SettingsError
 from .variable_names import SIMILARITY_MIN, VARIABLE_PREFIX
@@ -14,8 +15,6 @@ _SHORT_NAMES = [setting.variable.removeprefix(VARIABLE_PREFIX) for setting in SE
 #: because a node without them is unprotected or stores its data elsewhere.
 _IMPORTANT_NAMES = ("AUTH_TOKENS", "AUTH_TOKENS_FILE", "CLUSTER_SECRET", "TLS_CERT", "PEER_TLS_CERT", "DATA_DIR")
 _VARIABLE = re.compile(r"\$[{(A-Za-z_]|%\w+%")
-#: The memory of a node without data.
-MEMORY_LIMIT_BYTES_MIN = 80 << 20
 _UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
 
@@ -52,11 +51,11 @@ def review_values(settings: Settings, in_file: Collection[str]) -> Iterator[Sett
 
 def review_memory_limit(limit_bytes: int) -> Iterator[SettingsError]:
     """Yields a warning if no node fits into the limit. It suggests the smallest unit with which a node would fit."""
-    if 0 < limit_bytes < MEMORY_LIMIT_BYTES_MIN:
-        unit = next(name for name, size in _UNITS.items() if limit_bytes * size >= MEMORY_LIMIT_BYTES_MIN)
+    if 0 < limit_bytes < PROCESS_BYTES:
+        unit = next(name for name, size in _UNITS.items() if limit_bytes * size >= PROCESS_BYTES)
         yield SettingsError(
             "MUFAKAT_MEMORY_LIMIT_BYTES",
-            f"the unit is bytes, and an empty node needs about {MEMORY_LIMIT_BYTES_MIN >> 20} MiB, so this node can "
+            f"the unit is bytes, and an empty node needs about {PROCESS_BYTES >> 20} MiB, so this node can "
             f"store almost no data. If you mean {limit_bytes} {unit}, write {limit_bytes * _UNITS[unit]}",
         )
 

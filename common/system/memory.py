@@ -7,6 +7,8 @@ from pathlib import Path
 
 from .control_groups import control_groups, read
 
+#: The memory of a node without data.
+PROCESS_BYTES = 80 << 20
 #: Version 1 of control groups reports "no limit" as a number near 2**63. Version 2 reports `max`.
 _NO_LIMIT = 1 << 60
 #: Above `memory.high`, the kernel slows the process down so much that it misses its heartbeats. So that limit counts

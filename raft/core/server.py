@@ -23,7 +23,7 @@ from .ready import Persist, ReadState
 from .standing import Standing, needs_binding
 from .state import ServerState
 from .timeouts import Timeouts
-from .types import NO_NODE, Configuration, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term
+from .types import NO_NODE, Configuration, Entry, EntryKind, HardState, Index, NodeId, Role, SnapshotMeta, Term
 
 
 class Election:
@@ -171,6 +171,11 @@ class Server(ABC):
         self._outstanding: deque[tuple[Persist, int]] = deque()
         self._messages: list[Message] = []
         self._messages_after_persist: list[Message] = []
+
+    @property
+    def is_log_full(self) -> bool:
+        """True if this node leads, and may append no commands until `append_bytes_left` is raised."""
+        return self.append_bytes_left == 0 and self.state.role is Role.LEADER
 
     def may_append(self, size: int, count: int) -> bool:
         """Charges `count` entries with `size` bytes of data to `append_bytes_left`. Returns False if it is used up.

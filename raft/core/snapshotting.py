@@ -41,6 +41,11 @@ def would_install(raft: Server, message: InstallSnapshot) -> bool:
     return message.term >= raft.state.term and message.snapshot.index > raft.log.commit_index
 
 
+def is_of_this_group(raft: Server, snapshot: SnapshotMeta) -> bool:
+    """Returns False for a snapshot of another group, or of another draft. Those have their own terms and payloads."""
+    return raft.configuration.life in ("", snapshot.configuration.life)
+
+
 def on_offered(raft: Server, snapshot: SnapshotMeta) -> None:
     """Commits up to the last entry that has the snapshot's term, and no higher index than the snapshot.
 
@@ -48,11 +53,9 @@ def on_offered(raft: Server, snapshot: SnapshotMeta) -> None:
     replaces its entries, so this entry precedes the committed one. Log Matching (paper 5.3) extends that to all
     earlier entries. An entry of another term proves nothing, because a later leader may have replaced it.
     """
-    # Another group, or another draft, has its own leader in the same term.
-    is_same_group = raft.configuration.life in ("", snapshot.configuration.life)
     index, term = raft.log.conflict_hint(snapshot.index, snapshot.term)
     # A leader commits only in `replication.maybe_commit`, which also does its accounting.
-    if is_same_group and term == snapshot.term and raft.state.role is not Role.LEADER:
+    if is_of_this_group(raft, snapshot) and term == snapshot.term and raft.state.role is not Role.LEADER:
         raft.log.commit_to(index)
 
 

@@ -204,9 +204,7 @@ class Proposals:
         state = self._core.state
         if self.paused_until_ms is not None or (state.role is not Role.LEADER and state.leader == NO_NODE):
             return
-        if (self.pace_ms and now_ms < self._fed_ms + self.pace_ms) or (
-            self._core.append_bytes_left == 0 and state.role is Role.LEADER
-        ):
+        if (self.pace_ms and now_ms < self._fed_ms + self.pace_ms) or self._core.is_log_full:
             return
         self._fed_ms = now_ms
         batch: list[Proposal] = []
@@ -251,7 +249,7 @@ class Proposals:
             self._core.hurry_commit(message.sender)
             return
         core = self._core
-        is_closed = core.opening_index == NOT_OPEN or (core.append_bytes_left == 0 and core.state.role is Role.LEADER)
+        is_closed = core.opening_index == NOT_OPEN or core.is_log_full
         if is_closed and self._early_bytes < core.config.uncommitted_bytes_max:
             # A rejected batch would return at once, and a later batch could overtake it.
             self.early.append(message)
@@ -278,7 +276,7 @@ class Proposals:
     def feed_early(self, now_ms: int) -> None:
         """Handles the batches in `early` if this node can append them now or is no longer the leader."""
         core = self._core
-        if core.opening_index != NOT_OPEN and (core.append_bytes_left != 0 or core.state.role is not Role.LEADER):
+        if core.opening_index != NOT_OPEN and not core.is_log_full:
             early, self.early, self._early_bytes = self.early, [], 0
             for message in early:
                 self.on_forward(message, now_ms)

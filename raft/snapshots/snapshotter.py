@@ -366,7 +366,7 @@ class Snapshotter:
         loaded = self._storage.load_snapshot()
         assert loaded is not None, "the log starts at a snapshot"
         self._storage.payloads.use(loaded[0].index, self._storage.manifest_of(loaded[0]))
-        size = self._storage.snapshot_bytes
+        size, _ = self._storage.snapshot_sizes()
         self._node.machine.restore(self._observed(loaded[1], size))
         return size
 

@@ -259,8 +259,7 @@ class SnapshotReceiving:
     def _may_give_up(self, chunk: SnapshotChunk) -> bool:
         """Returns True if the manifest of this snapshot may prove that payload files are unnecessary."""
         files, core = self._storage.payloads, self._node.core
-        # The keys of another group, or of another draft, belong to other messages.
-        is_same_group = core.configuration.life in ("", chunk.message.snapshot.configuration.life)
+        is_same_group = snapshotting.is_of_this_group(core, chunk.message.snapshot)
         is_new = self._given_up != (chunk.snapshot_id, files.index)
         return bool(files.file_bytes) and is_new and is_same_group and snapshotting.would_install(core, chunk.message)
 

@@ -158,12 +158,6 @@ class Storage:
         meta = self._wal.snapshot
         return None if meta is None else (meta, self._snapshots.load(meta))
 
-    @property
-    def snapshot_bytes(self) -> int:
-        """Size of the newest snapshot's file; 0 if there is none."""
-        meta = self._wal.snapshot
-        return 0 if meta is None else self._snapshots.size(meta)
-
     def snapshot_sizes(self) -> tuple[int, int]:
         """Returns the size of the newest snapshot, and the total size of the others. It does no I/O."""
         meta, sizes = self._wal.snapshot, self._snapshots.sizes.copy()

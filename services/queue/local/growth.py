@@ -15,8 +15,7 @@ from ..replicated.machine import QueueMachine
 from ..replicated.state import labels_bytes, merged
 from ..replicated.store import QueueStore
 from .consuming import store_of
-from .disk_guard import DiskGuard
-from .sending import shortage
+from .sending import may_lack_space, shortage
 
 #: While a node lacks space, queues and their labels may use this many bytes in total, and so may schedules. Workers
 #: declare them when they start.
@@ -29,7 +28,7 @@ def fit_reason(call: Call[QueueMachine], command: Nack | Reject) -> Nack | Rejec
     Even short reasons could double the size of a backlog. A rejection would keep the message in flight.
     """
     context, node = call.context, call.node()
-    if not command.reason or not (context.parts[DiskGuard].reports or node.machine.limits.room is not None):
+    if not command.reason or not may_lack_space(context, node):
         return command
     message = store_of(node).messages.get(command.msg_id)
     queues = () if message is None else (message.queue,)

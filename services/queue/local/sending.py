@@ -35,7 +35,7 @@ async def send(
     if has_dates:
         now_ms = context.wall_clock.now_ms()
         command, asked = dated_commands(command, dates, now_ms, node.machine.version)
-    if context.parts[DiskGuard].reports or node.machine.limits.room is not None:
+    if may_lack_space(context, node):
         await _check_nodes(call, command, asked or command)
     result: SendResult = await call.replicate_at(node, command, asked)
     if not result["ok"]:
@@ -63,6 +63,11 @@ class Shortage(CommandResult, total=False):
 
     limit: str
     limit_value: int
+
+
+def may_lack_space(context: NodeContext, node: Replica[QueueMachine]) -> bool:
+    """Returns False if `shortage` would find none. It is much cheaper."""
+    return bool(context.parts[DiskGuard].reports) or node.machine.limits.room is not None
 
 
 def shortage(

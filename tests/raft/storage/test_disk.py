@@ -163,15 +163,12 @@ async def test_full_disk_delays_the_batch_until_there_is_space() -> None:
     driver.submit(1)
     driver.submit(2)
     await eventually(lambda: driver.full == [True])
-    full = queue.statistics().full
 
     storage.full = False
     await eventually(lambda: driver.done == [1, 2])
     await queue.close()
 
-    assert full
     assert (driver.full, driver.fatal) == ([True, False], [])
-    assert not queue.statistics().full
 
 
 async def test_closing_with_a_full_disk_gives_up_and_acknowledges_nothing() -> None:

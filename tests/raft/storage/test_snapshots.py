@@ -158,7 +158,7 @@ def test_a_new_snapshot_takes_the_space_of_the_older_one_before_it_is_written(tm
 
     storage, _ = reopen(tmp_path)
     assert loaded(storage) == (meta(9), [b"smaller"])
-    assert storage.snapshot_sizes() == sizes == (storage.snapshot_bytes, newest)
+    assert storage.snapshot_sizes() == sizes == (sorted(tmp_path.glob("*.snapshot"))[-1].stat().st_size, newest)
     storage.close()
 
 

@@ -25,7 +25,8 @@ TAKE_AGAIN_MS, FREE_AGAIN_MS = 1_000, 10_000
 STEP_BYTES, STEP_DIVISOR = 256 << 10, 16
 #: At the floor, the files may grow by a *credit*: the node's share of the floor divided by this number.
 CREDIT_DIVISOR = 8
-#: The credits end when half of the floor is left, but at least this much. A log can exceed its credit by one entry.
+#: A follower takes no credit from the last half of the floor, or from this much, because a log can exceed its credit
+#: by one entry.
 LAST_BYTES_MIN = 4 << 20
 
 
@@ -96,9 +97,12 @@ class GroupDisk:
         return max(0, min(credit, self._ceiling_bytes - usage.total_bytes))
 
     def _may_grow(self, plan: DiskPlan, files: GroupFiles) -> bool:
-        """Returns True if the replica gets another credit. A completely full disk could take no further snapshot, so
-        the replica keeps space for its own, and for a smaller one from the leader. It uses that space only if the
-        group cannot do without it. If a stopped voter can return, the replica still keeps one of the two."""
+        """Returns True if the replica gets another credit.
+
+        A completely full disk could take no further snapshot. So the replica reserves space for two: its own, and a
+        smaller one from the leader. It uses this reserve only if it leads, or if the group needs it for a majority.
+        While a voter is stopped, a follower keeps the space for one snapshot, because that voter may return.
+        """
         free_bytes = plan.free_bytes
         if free_bytes > files.first_bytes + self._last_bytes:
             return True

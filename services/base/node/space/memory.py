@@ -1,10 +1,10 @@
 """Estimates how much data fits into a node's memory limit. This module does no I/O."""
 
+from mufakat_server.common.system.memory import PROCESS_BYTES
+
 #: The *margin* is the share of the limit that stays free for requests, logs and snapshots. On a small node, it is
 #: raised to `SMALL_MARGIN_BYTES`, but not above `SMALL_MARGIN_SHARE` of the limit.
 MARGIN_SHARE, SMALL_MARGIN_BYTES, SMALL_MARGIN_SHARE = 1 / 4, 96 << 20, 3 / 8
-#: The memory of a node without data.
-PROCESS_BYTES = 80 << 20
 #: The memory that a counted byte of data takes: usually, and at worst.
 USUAL_FACTOR, WORST_FACTOR = 1.5, 3
 #: Between two snapshots, all logs together may take `limit // LOGS_DIVISOR` bytes. While memory is plentiful, each
