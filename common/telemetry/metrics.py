@@ -115,6 +115,7 @@ class Metrics:
     )
 
     mufakat_build_info = GaugeFamily("Always 1; the label has the version of this node", "version")
+    mufakat_node_info = GaugeFamily("Always 1; the label has the id of this node", "member")
     mufakat_requests_total = CounterFamily("Requests of all protocols", "operation", "outcome")
     mufakat_request_seconds = HistogramFamily("Time to respond to a request of any protocol", "operation")
     http_request_seconds = HistogramFamily("Time to respond to an HTTP request", "route", "method", "status")

@@ -44,6 +44,20 @@ tests:
               runbook: docs/operate/alerts.md#mufakatnodesick
               runbook_url: /alerts?search=MufakatNodeSick
 
+  - name: a full disk hides the sickness of its own node, but not that of another one
+    interval: 1m
+    input_series:
+      - {series: 'mufakat_node_info{instance="a", member="node1"}', values: 1x5}
+      - {series: 'mufakat_disk_full{instance="a", group="queue"}', values: 1x5}
+      - {series: 'mufakat_sick{instance="a", member="node1", cause="stuck_disk"}', values: 1x5}
+      - {series: 'mufakat_sick{instance="a", member="node2", cause="stuck_disk"}', values: 1x5}
+      - {series: 'mufakat_sick{instance="c", member="node1", cause="stuck_disk"}', values: 1x5}
+    promql_expr_test:
+      - expr: count by (member) (ALERTS{alertname="MufakatNodeSick", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{member="node2"}', value: 1}
+
   - name: one disk has room for ten hours more, and another one swings
     interval: 10m
     input_series:

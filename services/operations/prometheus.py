@@ -135,7 +135,7 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
 
 
 def watch_host(context: NodeContext) -> None:
-    """Exports the free disk space, the build version, the sick nodes, and which groups have unusable data."""
+    """Exports the free disk space, the version and the id, the sick nodes, and which groups have unusable data."""
 
     def unusable(*, is_too_new: bool) -> Iterable[Row]:
         found = {group for group, each in context.damaged.items() if each.is_too_new == is_too_new}
@@ -150,6 +150,7 @@ def watch_host(context: NodeContext) -> None:
     context.metrics.mufakat_disk_margin_bytes.watch(lambda: [((), context.disk_margin_bytes)])
     context.metrics.mufakat_sick.watch(lambda: [((it.node, it.cause), 1) for it in context.verdict.sick.values()])
     context.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
+    context.metrics.mufakat_node_info.watch(lambda: [((context.node_id,), 1)])
 
 
 def watch_pauses(context: NodeContext) -> None:

@@ -18,12 +18,14 @@ spec:
             runbook_url: "{{ $externalURL }}/alerts?search=MufakatNodeDown"
 
         # All nodes report a sick member. The range bridges the gaps between relapses. A full disk is stuck too, but
-        # has its own alert.
+        # has its own alert. `mufakat_node_info` tells which member an instance is.
         - alert: MufakatNodeSick
           expr: |
             max by (cluster, member, cause) (max_over_time(mufakat_sick[1m]))
               unless on (cluster, member, cause) (
-                mufakat_sick{cause="stuck_disk"} and on (cluster, instance) mufakat_disk_full == 1
+                mufakat_sick{cause="stuck_disk"}
+                  and on (cluster, instance, member) mufakat_node_info
+                  and on (cluster, instance) mufakat_disk_full == 1
               )
           for: 3m
           labels: {severity: warning}
