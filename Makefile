@@ -54,7 +54,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: up down status logs kill-leader start scale dev
 .PHONY: test test-long test-nightly test-all test-deployment test-kubernetes test-docker test-redis lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
-.PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
+.PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-health sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
 .PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
@@ -194,6 +194,9 @@ sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
 
 sim-space: $(DEV)  ## fill and empty small disks in the simulated world: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --space --coverage --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
+
+sim-health: $(DEV)  ## compare simulated runs with and without the verdicts of sickness: SEEDS=n SEED=first
+	@$(BIN)/python -m tests.simulation --health --coverage --seeds $(or $(SEEDS),500) $(if $(SEED),--seed $(SEED))
 
 sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed catches each
 	@$(BIN)/python -m tests.simulation --selftest

@@ -1,7 +1,8 @@
 """Moves the leadership of a group to another voter (thesis 3.10). `raft.core.transfer` has the protocol.
 
 `hand_over` is for a leader that stops or leaves the group. `transfer` is for an operator, and works on any member.
-`leave_to_healthy` is for a sick leader. `watch_availability` reports that this node cannot follow the log.
+`leave_to_another` is for a leader that lacks disk space. `watch_availability` reports that this node cannot follow
+the log.
 """
 
 import asyncio
@@ -9,7 +10,6 @@ from collections.abc import Callable, Container
 
 from mufakat_server.common.telemetry.logs import get_logger
 
-from .core.quorum import is_quorum
 from .core.types import NO_NODE, NodeId, Role
 from .errors import OutcomeUnknown, TransferFailed
 from .hooks import LEADERLESS_SECONDS, UNAVAILABLE_TOPIC
@@ -85,7 +85,7 @@ def start_transfer(node: NodeView, to: NodeId) -> TransferReply:
     voters = core.configuration.voters
     if to and to not in voters:
         return TransferReply(refusal=f"{to} is not a voter of `{node.group}`; choose one of {', '.join(voters)}")
-    alive = _responsive_successors(node)
+    alive = responsive_successors(node)
     if to and to not in alive:
         return TransferReply(refusal=f"{to} does not respond to the leader {node.id}; choose another node")
     if not alive:
@@ -99,20 +99,14 @@ def start_transfer(node: NodeView, to: NodeId) -> TransferReply:
 def leave_to_another(node: NodeView, avoided: Container[NodeId]) -> None:
     """Starts a transfer if this node leads, and a voter responds that is not `avoided`."""
     if node.core.state.role is Role.LEADER and not node.core.transfer.to:
-        successor = next((each for each in _responsive_successors(node) if each not in avoided), NO_NODE)
+        successor = next((each for each in responsive_successors(node) if each not in avoided), NO_NODE)
         if successor and node.transfer_leadership(successor):
             logger.info("leadership moves to a node with more disk space", group=node.group, to=successor)
 
 
-def leave_to_healthy(node: NodeView, healthy: Container[NodeId]) -> NodeId:
-    """Starts a transfer if this node leads and the `healthy` peers are a majority. Returns the successor, if any."""
-    successors = [peer for peer in _responsive_successors(node) if peer in healthy]
-    is_spare = is_quorum(successors, node.core.configuration.voters)
-    return successors[0] if is_spare and node.transfer_leadership(successors[0]) else NO_NODE
-
-
-def _responsive_successors(node: NodeView) -> list[NodeId]:
-    """A frozen node stays connected. A transfer to it would block all writes for an election timeout."""
+def responsive_successors(node: NodeView) -> list[NodeId]:
+    """Returns the voters that reply to this leader, best first. A frozen node stays connected, and a transfer to it
+    would block all writes for an election timeout."""
     return [peer for peer in _successors(node) if (node.silence_ms(peer) or 0) <= node.core.timeouts.max_ms]
 
 

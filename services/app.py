@@ -34,6 +34,7 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.health.examination import Processor
 from mufakat_server.raft.health.monitor import Monitor
 from mufakat_server.raft.health.verdict import STUCK_MS
 from mufakat_server.raft.hooks import Timing
@@ -352,8 +353,9 @@ def _monitor_health(context: NodeContext, peers: Peers) -> None:
         context.wall_clock,
         margin_ms=settings.sick_delay_ms,
         transfers=settings.sick_leader_transfer,
-        cpu_s=environment.cpu_s,
-        cpu_limit_ms=environment.cpu_limit_ms,
+        processor=Processor(
+            environment.cpu_s, lambda: environment.scheduler_counts().run_queue_ms, environment.cpu_limit_ms
+        ),
     )
 
 

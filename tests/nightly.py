@@ -67,6 +67,7 @@ PARTS: dict[str, Sequence[Command]] = {
     "cache-seeds": [module("tests.simulation --transactions --seed 2 --seeds 499")],
     "mixed-seeds": [module("tests.simulation --mixed --seed 2 --seeds 499")],
     "space-seeds": [module("tests.simulation --space --seed 3 --seeds 160")],
+    "health-seeds": [module("tests.simulation --health --seed 3 --seeds 250")],
     "admission": [make("sim-admission")],
     "bugs": [make("sim-selftest"), make("sim-shell-selftest")],
     "docker": [make("test-docker")],

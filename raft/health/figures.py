@@ -1,6 +1,9 @@
 """Defines the measurements that nodes exchange, and condenses samples into them. This module does no I/O."""
 
 from collections import deque
+from collections.abc import Mapping
+from statistics import median_high, median_low
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -18,6 +21,10 @@ class Level(Struct, frozen=True, array_like=True):
 
     usual: int = 0
     worst: int = 0
+    #: The delay of a typical request, whatever its cause.
+    median: int = 0
+    #: True if each second has samples. A link without them is down, and no standard for other links.
+    is_complete: bool = False
 
 
 class Figures(Struct, frozen=True, array_like=True):
@@ -31,14 +38,24 @@ class Figures(Struct, frozen=True, array_like=True):
     disk: Level | None = None
     #: The part of each second in which the process wanted to run and could not.
     pauses: Level | None = None
-    #: The processor time per second that the process usually gets, and its limit.
+    #: The processor time per second that the process usually gets, and the most that it could get.
     cpu_ms: int = 0
-    cpu_limit_ms: int | None = None
+    cpu_available_ms: int | None = None
     round_trips: dict[NodeId, Level] = {}
     #: True if the node sends more than its links carry. Its round trips then show its load.
     is_saturated: bool = False
     #: The peers whose connections keep breaking.
     unsteady: tuple[NodeId, ...] = ()
+    #: The peers whose connections have broken recently, even once.
+    lost: tuple[NodeId, ...] = ()
+    #: The results of the node's own transfers: causes, and a new leader by group. See `raft.health.succession`.
+    doubted: tuple[str, ...] = ()
+    corrections: dict[str, NodeId] = {}
+
+
+def have_lost_each_other(figures: Mapping[NodeId, Figures], one: NodeId, other: NodeId) -> bool:
+    """Returns True if the link between two nodes has broken recently. After a crash, only one end knows a loss."""
+    return other in figures[one].lost and one in figures[other].lost
 
 
 class Report(Struct, frozen=True, array_like=True):
@@ -58,22 +75,38 @@ class Report(Struct, frozen=True, array_like=True):
     figures: Figures
 
 
+class _Second(NamedTuple):
+    unexplained_ms: int
+    total_ms: int
+    median_ms: int
+
+
 class Series:
     """Turns samples into a `Level`. Each second is represented by the given quantile of its samples."""
 
-    def __init__(self, quantile: float = LOW_MEDIAN) -> None:
+    def __init__(self, quantile: float = LOW_MEDIAN, missed_seconds: int = 0) -> None:
         self._quantile = quantile
         self._samples: list[tuple[int, int]] = []
-        self._seconds: deque[tuple[int, int]] = deque(maxlen=WINDOW_SECONDS)
+        self._seconds: deque[_Second | None] = deque([None] * min(missed_seconds, WINDOW_SECONDS), WINDOW_SECONDS)
 
     def add(self, delay_ms: int, *, is_explained: bool = False) -> None:
-        """An *explained* delay has another known cause. It counts only for `Level.worst`."""
+        """An *explained* delay has another known cause. It does not count for `Level.usual`."""
         self._samples.append((0 if is_explained else delay_ms, delay_ms))
 
-    def end_second(self) -> Level:
-        samples, self._samples = self._samples or [(0, 0)], []
-        unexplained, total = (sorted(each)[int(self._quantile * len(each))] for each in zip(*samples, strict=True))
-        self._seconds.append((unexplained, total))
-        ranked = sorted(self._seconds, reverse=True)
-        usual = ranked[RECURRING_SECONDS - 1][0] if len(ranked) >= RECURRING_SECONDS else 0
-        return Level(usual, max(each for _, each in ranked))
+    def end_second(self) -> Level | None:
+        """Returns None if no second of the window has a sample."""
+        self._seconds.append(self._condense() if self._samples else None)
+        self._samples = []
+        if not (ranked := sorted(filter(None, self._seconds), reverse=True)):
+            return None
+        return Level(
+            usual=ranked[RECURRING_SECONDS - 1].unexplained_ms if len(ranked) >= RECURRING_SECONDS else 0,
+            worst=max(each.total_ms for each in ranked),
+            median=median_high(each.median_ms for each in ranked),
+            is_complete=len(ranked) == len(self._seconds),
+        )
+
+    def _condense(self) -> _Second:
+        unexplained, total = (sorted(each) for each in zip(*self._samples, strict=True))
+        chosen = int(self._quantile * len(total))
+        return _Second(unexplained[chosen], total[chosen], median_low(total))

@@ -6,22 +6,22 @@ nodes measure closely and report many times per second. It ends when no node is 
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
 
-from mufakat_server.common.telemetry.logs import get_logger
+from mufakat_server.common.telemetry.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError, pack_known, unpacker
 
 from ..core.types import NodeId
 from ..hooks import CLOSED_TOPIC, CONFIGURATION_TOPIC, CURRENT_TOPIC, PAUSED_TOPIC, PEER_LOST_TOPIC
-from ..leadership import leave_to_healthy
 from ..node import RaftNode
 from ..transport.peers import Peers
-from .examination import TICK_MS, Examination
+from .examination import TICK_MS, Examination, Processor
 from .figures import WINDOW_SECONDS, Figures, Report
+from .sickness import Sickness
+from .succession import FAILED_MS, Succession
 from .verdict import STUCK_MS, Group, Verdict, symptoms
 from .wall_clock import WRONG_MS, WallClock
 
@@ -37,12 +37,13 @@ PAUSED_MS_MAX = 400
 WRITE_AGE_MS_MAX = STUCK_MS // 6
 #: A peer is unsteady while it was lost this many times within this time.
 LOSSES_WITHIN_MS = {2: 10_000, 4: 150_000}
+#: A single loss is reported for this long.
+LOST_MS = 60_000
 #: Losses within this time are one event, because two nodes have several connections.
 SAME_LOSS_MS = 1_500
-#: A leader accepts no writes during a transfer, so it waits this long before it tries again.
-TRANSFER_PAUSE_MS = 10_000
 
 logger = get_logger("raft.health")
+sparse_log = SparseLog(logger)
 _unpack_report = unpacker(Report)
 
 
@@ -51,11 +52,16 @@ class _Peer:
     #: The last figures on the current connection, and the time of their arrival.
     figures: Figures | None = None
     heard_ms: int = 0
+    #: The field of the last figures. It outlasts the connection.
+    doubted: tuple[str, ...] = ()
     losses_ms: deque[int] = field(default_factory=lambda: deque(maxlen=max(LOSSES_WITHIN_MS)))
 
     def is_unsteady(self, now_ms: int) -> bool:
         losses = self.losses_ms
         return any(len(losses) >= count and now_ms - losses[-count] < ms for count, ms in LOSSES_WITHIN_MS.items())
+
+    def was_lost(self, now_ms: int) -> bool:
+        return bool(self.losses_ms) and (now_ms - self.losses_ms[-1] < LOST_MS or self.is_unsteady(now_ms))
 
 
 class Monitor:
@@ -64,16 +70,14 @@ class Monitor:
     Args:
         margin_ms: a disk or a link is never slow because of a shorter delay.
         transfers: False if a sick leader keeps its role.
-        cpu_s, cpu_limit_ms: return the processor time of this process, and its limit per second.
     """
 
     def __init__(
         self, links: Peers, verdict: Verdict, clock: WallClock, *, margin_ms: int, transfers: bool,
-        cpu_s: Callable[[], float], cpu_limit_ms: Callable[[], int | None],
+        processor: Processor,
     ) -> None:  # fmt: skip
         self._links, self._verdict, self._clock = links, verdict, clock
-        self._margin_ms, self._transfers = margin_ms, transfers
-        self._cpu_s, self._cpu_limit_ms = cpu_s, cpu_limit_ms
+        self._margin_ms, self._transfers, self._processor = margin_ms, transfers, processor
         self._id = links.identity.node
         self._replicas = tuple(links.nodes.values())
         # Unlike `RaftNode.now_ms`, this clock includes the time that a simulation skips.
@@ -86,7 +90,7 @@ class Monitor:
         self._report_due_ms = self._verdict_due_ms = 0
         self._normal_ms = self._normal_until_ms = 0
         self._paused_ms = 0
-        self._transfer_due_ms: dict[str, int] = {}
+        self._succession = Succession(self._replicas, verdict)
         self._logged: dict[NodeId, str] = {}
         self._members: set[NodeId] = set()
         self._on_configuration()
@@ -140,15 +144,15 @@ class Monitor:
 
     def _request_examination(self, now_ms: int) -> None:
         self._wanted_until_ms = now_ms + 1000 * WINDOW_SECONDS
-        self._examine(self._wanted_until_ms, now_ms)
+        # All nodes end together. Otherwise the last one would take the silence of the others for an outage.
+        self._examine(self._wanted_until_ms + FRESH_MS, now_ms)
 
     # The examination
 
     def _examine(self, until_ms: int, now_ms: int) -> None:
         self._examined_until_ms = max(self._examined_until_ms, until_ms)
         if self._examination is None and self._links.links:
-            began_ms, cpu_ms = self._replicas[0].now_ms(), round(1000 * self._cpu_s())
-            self._examination = Examination(self._margin_ms, began_ms, cpu_ms, self._cpu_limit_ms)
+            self._examination = Examination(self._margin_ms, self._replicas[0].now_ms(), self._processor)
             self._report_due_ms = now_ms
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._on_tick, self._examination)
 
@@ -157,8 +161,7 @@ class Monitor:
             return
         now_ms = self._now_ms()
         backlog_bytes = min((each.unsent_bytes for each in self._links.links.values() if each.connected), default=0)
-        cpu_ms = round(1000 * self._cpu_s())
-        examination.on_tick(self._replicas[0].now_ms(), cpu_ms, self._take_writes_ms(), backlog_bytes)
+        examination.on_tick(self._replicas[0].now_ms(), self._take_writes_ms(), backlog_bytes)
         if now_ms >= self._report_due_ms:
             self._report()
         if now_ms >= self._verdict_due_ms:
@@ -182,11 +185,18 @@ class Monitor:
     def _figures(self, now_ms: int) -> Figures:
         is_serving = all([each.is_current and each.closed is None for each in self._replicas])
         is_serving &= not self._links.partition.is_active
+        doubted = self._succession.doubted(now_ms)
         if (found := self._examination) is None:
-            return Figures(is_serving)
-        unsteady = tuple([name for name, peer in self._peers.items() if peer.is_unsteady(now_ms)])
-        write_age_ms = max(map(_write_age_ms, self._replicas))
-        return replace(found.figures, is_serving=is_serving, write_age_ms=write_age_ms, unsteady=unsteady)
+            return Figures(is_serving, doubted=doubted)
+        return replace(
+            found.figures,
+            is_serving=is_serving,
+            write_age_ms=max(map(_write_age_ms, self._replicas)),
+            unsteady=tuple([name for name, peer in self._peers.items() if peer.is_unsteady(now_ms)]),
+            lost=tuple([name for name, peer in self._peers.items() if peer.was_lost(now_ms)]),
+            doubted=doubted,
+            corrections=self._succession.corrections,
+        )
 
     def _report(self, _: object = None) -> None:
         now_ms, examination = self._now_ms(), self._examination
@@ -209,7 +219,7 @@ class Monitor:
             return
         peer, now_ms = self._peers[name], self._now_ms()
         is_first = peer.figures is None
-        peer.figures, peer.heard_ms = report.figures, now_ms
+        peer.figures, peer.heard_ms, peer.doubted = report.figures, now_ms, report.figures.doubted
         transit_ms = self._transits_ms[name] = now_ms - report.steady_ms
         if report.wants_examination:
             self._examine(now_ms + FRESH_MS, now_ms)
@@ -241,12 +251,24 @@ class Monitor:
                 figures[name] = peer.figures or Figures()
         groups = self._groups()
         found = [each for group in groups for each in symptoms(group, figures, self._margin_ms)]
+        found = self._without_those_of_the_load(found, now_ms)
+        causes = sorted({each.cause for each in found if each.node == self._id})
         found += [each for each in self._clock.symptoms(self._id) if each.node in (self._id, *self._transits_ms)]
         self._verdict.update(found, groups, now_ms)
+        self._succession.review(causes, figures, now_ms)
         # Without a current symptom, a transfer would gain nothing.
-        is_slow = any(each.node == self._id and each.cause != "wrong_clock" for each in found)
-        if self._transfers and is_slow and self._verdict.is_avoided:
-            self._give_up_leadership(figures, now_ms)
+        if self._transfers and causes and self._verdict.is_avoided:
+            self._succession.leave(causes, figures, now_ms)
+
+    def _without_those_of_the_load(self, found: list[Sickness], now_ms: int) -> list[Sickness]:
+        """Omits each new symptom of a leader that a former leader has lost together with its leadership."""
+        peers = [each for each in self._peers.values() if now_ms - each.heard_ms < FAILED_MS]
+        doubted = set(self._succession.doubted(now_ms)).union(*(each.doubted for each in peers))
+        leaders = {each.leader for each in self._replicas} - self._verdict.avoided
+        omitted = [each for each in found if each.node in leaders and each.cause in doubted]
+        for each in omitted:
+            sparse_log.info("a symptom has followed the leadership", each.node, node=each.node, cause=each.cause)
+        return [each for each in found if each not in omitted]
 
     def _groups(self) -> list[Group]:
         """Returns one group for each set of members. With two leaders, both ends of a slow link would be sick. The
@@ -254,13 +276,6 @@ class Monitor:
         replicas = sorted(self._replicas, key=lambda each: (each.config.core.lease_ms, each.group))
         by_members = {(each.configuration.members, each.configuration.voters): each.leader for each in replicas}
         return [Group(members, voters, leader) for (members, voters), leader in by_members.items()]
-
-    def _give_up_leadership(self, figures: Mapping[NodeId, Figures], now_ms: int) -> None:
-        healthy = {name for name, each in figures.items() if each.is_serving} - self._verdict.avoided
-        for replica in self._replicas:
-            if now_ms >= self._transfer_due_ms.get(replica.group, 0) and (to := leave_to_healthy(replica, healthy)):
-                self._transfer_due_ms[replica.group] = now_ms + TRANSFER_PAUSE_MS
-                logger.warning("this node is sick, and transfers its leadership", group=replica.group, to=to)
 
     def _on_verdict(self) -> None:
         verdict = self._verdict

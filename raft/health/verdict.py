@@ -5,19 +5,20 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import combinations
 from math import inf
 from operator import attrgetter
 
 from ..core.quorum import is_quorum, quorum_size
 from ..core.types import NodeId
-from .figures import Figures, Level
+from .figures import Figures, Level, have_lost_each_other
 from .sickness import CAUSES, Cause, Sickness
 
 #: A node is slow if its delay exceeds this multiple of its peers' delay by a margin.
 RATIO = 3
 #: The margin for pauses, in milliseconds per second. Rarer pauses leave most requests as fast as before.
 PAUSES_MARGIN_MS = 400
-#: A peer would be throttled too if its CPU limit is below this multiple of what the paused node gets.
+#: A peer would be paused too, unless it can get this multiple of the paused node's processor time.
 HEADROOM = 1.5
 #: A disk is stuck if a write has waited for this long.
 STUCK_MS = 3_000
@@ -26,8 +27,8 @@ HOLD_MS, STUCK_HOLD_MS = 10_000, 1_000
 #: Both times double with each relapse within `RELAPSE_MS`, up to these bounds.
 HOLD_FACTOR_MAX, STUCK_HOLD_MS_MAX = 32, 8_000
 RELAPSE_MS = 600_000
-#: A node with one of these causes is fast while it runs. So the majority uses it rather than a slow node.
-_HARMLESS_NOW: tuple[Cause, ...] = ("unstable_connection", "wrong_clock")
+#: These causes are facts about one node. The others are comparisons, which can apply only to a minority.
+FACTS: tuple[Cause, ...] = ("stuck_disk", "wrong_clock")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,9 @@ def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) ->
     figures, which show no symptom."""
     for node in group.members:
         peers = {each: figures[each] for each in group.voters if each != node and each in figures}
-        if is_quorum([name for name, each in peers.items() if node in each.unsteady], group.voters):
+        witnesses = [name for name, each in peers.items() if node in each.unsteady]
+        majorities = combinations(witnesses, quorum_size(len(group.voters)))
+        if any(_are_steady(each, figures) for each in majorities):
             yield Sickness(node, "unstable_connection")
         if (own := figures.get(node)) is None:
             continue
@@ -51,8 +54,12 @@ def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) ->
         peers = {name: each for name, each in peers.items() if each.is_serving and each.write_age_ms < STUCK_MS}
         if own.is_serving and is_quorum(peers, group.voters):
             for cause, own_ms, peers_ms in _delays(group, node, own, peers):
-                if own_ms > RATIO * peers_ms + (PAUSES_MARGIN_MS if cause == "slow_processor" else margin_ms):
-                    yield Sickness(node, cause, own_ms, peers_ms)
+                if inf > own_ms > RATIO * peers_ms + (PAUSES_MARGIN_MS if cause == "slow_processor" else margin_ms):
+                    yield Sickness(node, cause, int(own_ms), int(peers_ms))
+
+
+def _are_steady(nodes: Iterable[NodeId], figures: Mapping[NodeId, Figures]) -> bool:
+    return not any(have_lost_each_other(figures, *pair) for pair in combinations(nodes, 2))
 
 
 def _write_ms(figures: Figures) -> int:
@@ -61,39 +68,44 @@ def _write_ms(figures: Figures) -> int:
 
 def _delays(
     group: Group, node: NodeId, own: Figures, peers: Mapping[NodeId, Figures]
-) -> Iterator[tuple[Cause, int, int]]:
-    """Yields each known delay of `node`, and the same delay of the best majority without it."""
+) -> Iterator[tuple[Cause, float, float]]:
+    """Yields each delay of `node`, and the same delay of the best majority without it. Unknown ones are infinite."""
     quorum = quorum_size(len(group.voters))
-    roomy = {name: each for name, each in peers.items() if (each.cpu_limit_ms or inf) >= HEADROOM * own.cpu_ms}
-    known = sorted(each.pauses.worst for each in roomy.values() if each.pauses)
-    if own.pauses and known and is_quorum(roomy, group.voters):
-        yield "slow_processor", own.pauses.usual, known[:quorum][-1]
-    if own.disk and (known := sorted(each.disk.worst for each in peers.values() if each.disk)):
-        yield "slow_disk", own.disk.usual, known[:quorum][-1]
     everyone = {**peers, node: own}
 
-    def links(of: NodeId, value: Callable[[Level], int]) -> dict[NodeId, int]:
+    def of_majority(delays_ms: Iterable[float]) -> float:
+        """Returns the delay within which a majority lies, or infinity if too few delays are known."""
+        return next(iter(sorted(delays_ms)[quorum - 1 :]), inf)
+
+    def links(of: NodeId, value: Callable[[Level], float]) -> dict[NodeId, float]:
         """Each end of a link sees mostly the delays of its incoming messages, so the higher value counts."""
         ends = {name: (everyone[of].round_trips.get(name), each.round_trips.get(of)) for name, each in peers.items()}
         return {name: max(value(one), value(other)) for name, (one, other) in ends.items() if one and other}
 
-    def commit_ms(round_trips: Mapping[NodeId, int]) -> list[int]:
-        """Returns the round trip that a leader with these links would need for a commit, if it is known."""
-        return sorted([0, *round_trips.values()])[quorum - 1 : quorum]
-
+    roomy = [each for each in peers.values() if (each.cpu_available_ms or inf) >= HEADROOM * own.cpu_ms]
+    if own.pauses:
+        yield "slow_processor", own.pauses.usual, of_majority(each.pauses.worst for each in roomy if each.pauses)
+    if own.disk:
+        yield "slow_disk", own.disk.usual, of_majority(each.disk.worst for each in peers.values() if each.disk)
     own_links = links(node, attrgetter("usual"))
-    commits_ms = {name: ms for name in peers for ms in commit_ms(links(name, attrgetter("worst")))}
-    if group.leader in own_links and group.leader in commits_ms:
+    # The round trip that each peer would need for a commit without this node.
+    commits_ms = {name: of_majority([0, *links(name, _worst_ms).values()]) for name in peers}
+    if group.leader in own_links:
         yield "slow_network", own_links[group.leader], commits_ms[group.leader]
-    elif commits_ms and not own.is_saturated:
-        for own_ms in commit_ms(own_links):
-            yield "slow_network", own_ms, min(commits_ms.values())
+    elif not own.is_saturated:
+        yield "slow_network", of_majority([0, *own_links.values()]), min(commits_ms.values())
+
+
+def _worst_ms(link: Level) -> float:
+    return link.worst if link.is_complete else inf
 
 
 @dataclass(slots=True)
 class _Episode:
     sickness: Sickness
     hold_factor: int
+    #: The last time of the symptom, and the end of the verdict.
+    seen_ms: int
     until_ms: int
 
 
@@ -122,26 +134,28 @@ class Verdict:
         for key, episode in tuple(self._episodes.items()):
             if episode.sickness.node not in members or now_ms >= episode.until_ms + RELAPSE_MS:
                 del self._episodes[key]
-        slow = {node for node, each in self.sick.items() if each.cause not in _HARMLESS_NOW}
         for sickness in found:
-            if sickness.cause not in _HARMLESS_NOW:
-                if sickness.cause != "stuck_disk" and not _is_spare(sickness.node, slow, groups):
-                    continue
-                slow.add(sickness.node)
             self._extend(sickness, now_ms)
-        current = []
-        for (node, cause), episode in self._episodes.items():
-            if now_ms < episode.until_ms and (cause != "unstable_connection" or _is_spare(node, slow, groups)):
+        current: list[Sickness] = []
+        avoided: set[NodeId] = set()
+        for episode in sorted((each for each in self._episodes.values() if now_ms < each.until_ms), key=self._rank):
+            node, cause = episode.sickness.node, episode.sickness.cause
+            if cause in FACTS or _is_spare(node, avoided, groups):
                 current.append(episode.sickness)
-                if cause == "unstable_connection":
-                    slow.add(node)
+                avoided |= {node} if cause != "wrong_clock" else set()
         current.sort(key=lambda each: (each.node, -[*CAUSES].index(each.cause)))
         before, self.sick = self.sick, {each.node: each for each in current}
-        self.avoided = frozenset(each.node for each in current if each.cause != "wrong_clock")
+        self.avoided = frozenset(avoided)
         self.stuck = frozenset(each.node for each in current if each.cause == "stuck_disk")
         if [each.problem for each in before.values()] != [each.problem for each in self.sick.values()]:
             for listener in self.listeners:
                 listener()
+
+    def _rank(self, episode: _Episode) -> tuple[bool, bool, int, bool]:
+        """Orders the claims to the places of the minority. An unstable node is fast while it runs, so it comes last.
+        Otherwise the latest symptom wins, because a node that has recovered delays nobody."""
+        node, cause = episode.sickness.node, episode.sickness.cause
+        return cause not in FACTS, cause == "unstable_connection", -episode.seen_ms, node not in self.avoided
 
     def _extend(self, sickness: Sickness, now_ms: int) -> None:
         factor, key = 1, (sickness.node, sickness.cause)
@@ -149,7 +163,7 @@ class Verdict:
             factor = last.hold_factor if now_ms < last.until_ms else min(2 * last.hold_factor, HOLD_FACTOR_MAX)
         is_stuck = sickness.cause == "stuck_disk"
         hold_ms = min(factor * STUCK_HOLD_MS, STUCK_HOLD_MS_MAX) if is_stuck else factor * HOLD_MS
-        self._episodes[key] = _Episode(sickness, factor, now_ms + hold_ms)
+        self._episodes[key] = _Episode(sickness, factor, now_ms, now_ms + hold_ms)
 
 
 def _is_spare(node: NodeId, avoided: set[NodeId], groups: Iterable[Group]) -> bool:

@@ -72,6 +72,9 @@ class Node:
         self.start_count = 0
         #: The memory figures that the node reads. The simulation does not enforce the limit.
         self.memory_limit_bytes = self.resident_bytes = 0
+        #: The same for the processor. Computation takes no simulated time, so they change only if a test sets them.
+        self.cpu_s, self.scheduler_counts = 0.0, SchedulerCounts()
+        self.cpu_limit_ms: int | None = None
         self.deaths_us: list[int] = []
         self._stop: asyncio.Event | None = None
         self._suspended_us: int | None = None
@@ -126,9 +129,9 @@ class Node:
             steady_ms=lambda: self.clock.boottime_us(loop.now_us) // 1000,
             # `float()` returns 0.0, so every measured duration is 0. Computation takes no simulated time.
             stopwatch_s=float,
-            cpu_s=float,
-            cpu_limit_ms=lambda: None,
-            scheduler_counts=SchedulerCounts,
+            cpu_s=lambda: self.cpu_s,
+            cpu_limit_ms=lambda: self.cpu_limit_ms,
+            scheduler_counts=lambda: self.scheduler_counts,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
             random=Random(f"{self._seed} {self.name} {self.start_count}"),
             files=self.disk.files,

@@ -10,6 +10,8 @@ from tests.simulation.campaign import Outcome, report_campaign
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, MEETINGS, OBSERVATIONS, SHARING, SITUATIONS
+from tests.simulation.health import run as health
+from tests.simulation.health.plan import draw_plan
 from tests.simulation.large_commits import LARGE_COMMITS
 from tests.simulation.lost_majority import LOST_MAJORITIES, RARE_LOST_MAJORITIES
 from tests.simulation.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
@@ -30,6 +32,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add("--mixed", action="store_true", help="mix eviction, expiry, tags, fills and log versions in the cache")
     add("--payloads", action="store_true", help="keep most payloads of the queue on disk, and damage their files")
     add("--space", action="store_true", help="fill small disks while nodes stop and return, and empty them again")
+    add("--health", action="store_true", help="compare runs with and without the verdicts of sickness")
     add("--seed", type=int, help="the first seed; with --selftest, the stored seeds are then not used")
     add("--seeds", type=int, help="the number of seeds; with --selftest, the maximum for one bug")
     add("--workers", type=int, default=0, help="the number of processes; default: one for each CPU")
@@ -46,7 +49,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
         parser.error("--seeds must be at least 1")
     if arguments.bug and not arguments.selftest:
         parser.error("--bug needs --selftest")
-    chosen = [f"--{name}" for name in (*MODES, "space", "core", "selftest") if getattr(arguments, name)]
+    chosen = [f"--{name}" for name in (*MODES, "space", "health", "core", "selftest") if getattr(arguments, name)]
     if len(chosen) > 1 and chosen != ["--core", "--selftest"]:
         parser.error(f"{chosen[0]} cannot be combined with {chosen[1]}")
     if arguments.group and chosen and not arguments.selftest:
@@ -54,7 +57,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     if arguments.trace and not arguments.core:
         parser.error("--trace needs --core")
     is_partial = arguments.shrink or arguments.without_faults or arguments.without_clients
-    if (arguments.core or arguments.space) and is_partial:
+    if (arguments.core or arguments.space or arguments.health) and is_partial:
         parser.error(f"{chosen[0]} cannot shrink a run or skip its faults and clients")
     return arguments
 
@@ -78,14 +81,16 @@ def main() -> int:
         _print_failure(shrink(first, group=group))
         return 0
     if len(seeds) == 1:
-        plan = core_plan.Plan if arguments.core else Layout.of if arguments.space else partial(Plan, group=group)
-        print(plan(first))
+        plans = {"core": core_plan.Plan, "space": Layout.of, "health": draw_plan}
+        print(next((plans[name] for name in plans if getattr(arguments, name)), partial(Plan, group=group))(first))
     options = {"workers": arguments.workers, "coverage": arguments.coverage, "on_failure": _print_failure}
     report = partial(report_campaign, seeds=seeds, **options)
     if arguments.core:
         return report(core.run_seed, common=core_plan.FAULTS)
     if arguments.space:
         return report(space.run_seed, common=space.SITUATIONS, seeds_per_process=1)
+    if arguments.health:
+        return report(health.run_seed, common=health.SITUATIONS)
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
     common = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
     rare = (*FAULTS, *SITUATIONS, *OBSERVATIONS, *LARGE_COMMITS)

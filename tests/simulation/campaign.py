@@ -80,5 +80,6 @@ def report_campaign(
 
 
 def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, float]:
-    began = time.process_time()
-    return run_seed(seed), time.process_time() - began
+    """Also counts the processor time of the processes that the seed forks."""
+    began = sum(os.times()[:4])
+    return run_seed(seed), sum(os.times()[:4]) - began

@@ -18,7 +18,8 @@ from tests.simulation import run as whole_nodes
 from tests.simulation.campaign import cores
 from tests.simulation.core import run as core
 from tests.simulation.forked import forked
-from tests.simulation.planted import CORE, SPACE, Bug, planted
+from tests.simulation.health import run as health
+from tests.simulation.planted import CORE, HEALTH, SPACE, Bug, planted
 from tests.simulation.shrink import kind_of
 from tests.simulation.space import run as space
 
@@ -46,6 +47,8 @@ def failure_of(bug: Bug, seed: int, *, is_planted: bool) -> str:
     with planted(bug) if is_planted else nullcontext():
         if bug.group == CORE:
             return kind_of(core.run_seed(seed))
+        if bug.group == HEALTH:
+            return kind_of(health.run_seed(seed))
         if bug.group == SPACE:
             return forked(lambda: kind_of(space.run_seed(seed)))
         return forked(lambda: kind_of(whole_nodes.run_seed(seed, group=bug.group)))

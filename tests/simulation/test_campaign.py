@@ -48,6 +48,7 @@ def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("
         pytest.param("--core --seed 6 --seeds 15", marks=long),
         pytest.param("--payloads --seeds 1", marks=long),
         pytest.param("--space --seeds 2", marks=long),
+        pytest.param("--health --seeds 2", marks=long),
     ],
 )
 def test_seeds_pass_all_checks(arguments):

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 
 import aiohttp
 import pytest
@@ -140,6 +141,69 @@ def test_nothing_moves_if_all_nodes_are_slow(fault):
         world.sleep(WITHIN_S)
 
         assert [event for event in world.cover if "sick" in event] == []
+
+
+def test_a_sick_leader_stays_if_its_followers_cannot_reach_each_other():
+    with cluster("n1") as world:
+        keep_writing(world)
+        world.cut("n2", "n3")
+        slow_disk(world)
+        world.sleep(WITHIN_S)
+
+        assert (world.leader("cache").name, causes(world, "n1")) == ("n1", {"n1": "slow_disk"})
+
+
+def test_the_leadership_returns_if_the_successor_loses_a_member():
+    with cluster("n1") as world:
+        distant(world)
+        world.until(lambda: world.leader("cache") not in (None, world.nodes["n1"]), WITHIN_S, "n1 has stepped down")
+
+        world.cut("n2", "n3")
+        world.sleep(WITHIN_S)
+        world.mend()
+        world.sleep(2 * WITHIN_S)
+
+        assert (world.leader("cache").name, causes(world)) == ("n1", {"n1": "slow_network"})
+
+
+def test_a_link_that_is_down_does_not_make_other_links_look_slow():
+    with cluster("n1") as world:
+        for name in NODES:
+            distant(world, name)
+        repeat(world, partial(world.cut, "n2", "n3"), 8_000_000, world.mend, 12_000_000)
+        world.sleep(2.5 * WITHIN_S)
+
+        assert [event for event in world.cover if "sick" in event] == []
+
+
+def test_a_recovered_follower_does_not_keep_a_slow_leader_in_place():
+    with cluster("n1") as world:
+        keep_writing(world)
+        slow_disk(world, "n3")
+        world.until(lambda: causes(world), WITHIN_S, "n3 is sick")
+        world.heal()
+        world.sleep(3)
+
+        distant(world)
+
+        world.until(lambda: causes(world) == {"n1": "slow_network"}, 6, "n1 is sick instead")
+        world.until(lambda: world.leader("cache") not in (None, world.nodes["n1"]), 1, "n1 has stepped down")
+
+
+@pytest.mark.parametrize("stays_s", [0, WITHIN_S])
+def test_a_symptom_that_follows_the_leadership_gives_no_second_verdict(stays_s):
+    with cluster("n1") as world:
+        distant(world)
+        world.until(lambda: world.leader("cache") not in (None, world.nodes["n1"]), WITHIN_S, "n1 has stepped down")
+        successor = world.leader("cache")
+        world.sleep(stays_s)
+
+        world.heal()
+        distant(world, successor.name)
+        world.sleep(2 * WITHIN_S)
+
+        assert causes(world) == ({successor.name: "slow_network"} if stays_s else {})
+        assert (world.leader("cache") is successor) == (not stays_s)
 
 
 @pytest.mark.parametrize(

@@ -1,29 +1,15 @@
 """Tests how measurements become symptoms, and symptoms become verdicts."""
 
 import pytest
-from msgspec.structs import replace
 
-from mufakat_server.raft.health.examination import TICK_MS, Examination
+from mufakat_server.raft.health.examination import TICK_MS, Examination, Processor
 from mufakat_server.raft.health.figures import Figures, Level, Series
 from mufakat_server.raft.health.sickness import Sickness
 from mufakat_server.raft.health.verdict import HOLD_MS, RELAPSE_MS, STUCK_HOLD_MS, Group, Verdict, symptoms
+from tests.raft.health.figures import BROKEN, figures_of, steady
 
 MARGIN_MS = 25
 THREE = Group("abc", "abc", "a")
-
-
-def steady(ms):
-    return Level(ms, ms)
-
-
-def figures_of(nodes="abc", slow_links=(), **changes):
-    """Returns healthy figures with the given changes by node. A slow link, such as "ab", takes 150 ms."""
-
-    def of(node):
-        links = {peer: steady(150 if {node + peer, peer + node} & {*slow_links} else 2) for peer in {*nodes} - {node}}
-        return replace(Figures(disk=steady(2), pauses=steady(0), round_trips=links), **changes.get(node, {}))
-
-    return {node: of(node) for node in nodes}
 
 
 def found(figures, group=THREE):
@@ -31,17 +17,19 @@ def found(figures, group=THREE):
 
 
 SLOW_DISK, PAUSED, STUCK = {"disk": steady(50)}, {"pauses": steady(700)}, {"write_age_ms": 4_000}
+LOST_ALL = {"unsteady": tuple("abc"), "lost": tuple("abc")}
 CASES = {
     "healthy": ({}, []),
     "slow disk": ({"b": SLOW_DISK}, ["b slow_disk"]),
     "two slow disks": ({"a": SLOW_DISK, "b": SLOW_DISK}, []),
     "one slow second": ({"b": {"disk": Level(2, 900)}}, []),
+    "a peer without writes": ({"b": SLOW_DISK, "c": {"disk": None}}, []),
     "noisy peer": ({"b": SLOW_DISK, "c": {"disk": Level(2, 20)}}, []),
     "slow while loading": ({"b": {**SLOW_DISK, "is_serving": False}}, []),
     "needed while another loads": ({"b": SLOW_DISK, "c": {"is_serving": False}}, []),
     "throttled": ({"a": PAUSED}, ["a slow_processor"]),
-    "equal limits": ({"a": {**PAUSED, "cpu_ms": 200}, "b": {"cpu_limit_ms": 200}}, []),
-    "higher limits": ({"a": {**PAUSED, "cpu_ms": 200}, "b": {"cpu_limit_ms": 500}}, ["a slow_processor"]),
+    "equal limits": ({"a": {**PAUSED, "cpu_ms": 200}, "b": {"cpu_available_ms": 200}}, []),
+    "higher limits": ({"a": {**PAUSED, "cpu_ms": 200}, "b": {"cpu_available_ms": 500}}, ["a slow_processor"]),
     "all throttled": (dict.fromkeys("abc", PAUSED), []),
     "300 ms every 2 s": ({"a": {"pauses": steady(300)}}, []),
     "stuck": ({"b": STUCK}, ["b stuck_disk"]),
@@ -53,6 +41,9 @@ CASES = {
     "slow link to the leader": ({"slow_links": ["ab"]}, ["b slow_network"]),
     "slow link between followers": ({"slow_links": ["bc"]}, []),
     "all distant": ({"slow_links": ["ab", "ac", "bc"]}, []),
+    "link between followers is down": ({"slow_links": ["ab", "ac"], "links": {"bc": None}}, []),
+    "link between followers was down": ({"slow_links": ["ab", "ac"], "links": {"bc": BROKEN}}, []),
+    "outages of the whole network": ({node: LOST_ALL for node in "abc"}, []),
     "lost by all": (
         {"a": {"unsteady": ("b",)}, "b": {"unsteady": ("a", "c")}, "c": {"unsteady": ("b",)}},
         ["b unstable_connection"],
@@ -82,8 +73,7 @@ def test_two_of_five_nodes_and_a_learner_can_be_slow():
 def test_an_older_release_counts_as_healthy_but_is_no_standard_for_speed():
     old = {"b": Figures(), "c": Figures()}
 
-    assert found({**figures_of(a=SLOW_DISK), "c": Figures()}) == ["a slow_disk"]
-    assert found({**figures_of(a=SLOW_DISK), **old}) == []
+    assert found({**figures_of(a=SLOW_DISK), "c": Figures()}) == []
     assert found({**figures_of(a=STUCK), **old}) == ["a stuck_disk"]
 
 
@@ -125,14 +115,50 @@ def test_a_delay_is_usual_while_three_of_six_seconds_have_it():
 
 @pytest.mark.parametrize(("cpu_ms", "paused_ms"), [(100, 0), (0, 1000 - 10 * TICK_MS)])
 def test_a_late_event_loop_blames_neither_the_disk_nor_the_network_and_own_work_is_no_pause(cpu_ms, paused_ms):
-    examination = Examination(MARGIN_MS, 0, 0, lambda: None)
+    tick = 0
+    examination = Examination(MARGIN_MS, 0, Processor(lambda: cpu_ms * tick / 1000, lambda: None, lambda: None))
     for tick in range(1, 60):
         examination.on_round_trip("b", 120, 0, 100 * tick)
-        examination.on_tick(100 * tick, cpu_ms * tick, [120], 0)
+        examination.on_tick(100 * tick, [120], 0)
 
     figures = examination.figures
     assert (figures.pauses.usual, figures.cpu_ms) == (paused_ms, 10 * cpu_ms)
-    assert figures.disk == figures.round_trips["b"] == Level(0, 120)
+    assert figures.disk == figures.round_trips["b"] == Level(0, 120, 120, is_complete=True)
+
+
+@pytest.mark.parametrize(
+    ("waited_ms", "limit_ms", "available_ms"), [(0, None, 1000), (6, None, 250), (6, 100, 100), (None, 100, 100)]
+)
+def test_a_node_that_waits_for_its_processor_could_get_only_a_share_of_it(waited_ms, limit_ms, available_ms):
+    tick = 0
+    processor = Processor(lambda: 0.002 * tick, lambda: waited_ms and waited_ms * tick, lambda: limit_ms)
+    examination = Examination(MARGIN_MS, 0, processor)
+    for tick in range(1, 60):
+        examination.on_tick(TICK_MS * tick, [], 0)
+
+    assert examination.figures.cpu_available_ms == available_ms
+
+
+def test_a_second_without_samples_is_no_evidence():
+    series, levels = Series(), []
+    for ms in (40, None, 40, 40, 40, 40, 40, 40, *[None] * 6):
+        if ms:
+            series.add(ms)
+        levels.append(series.end_second())
+
+    assert [each.is_complete for each in levels[:9]] == [True, *[False] * 6, True, False]
+    assert {(each.worst, each.median) for each in levels[:-1]} == {(40, 40)}
+    assert levels[-1] is None
+
+
+def test_a_current_symptom_takes_the_place_of_a_past_one():
+    verdict = Verdict("a")
+    verdict.update([Sickness("b", "slow_disk")], [THREE], 0)
+
+    verdict.update([Sickness("a", "slow_network")], [THREE], 1_000)
+    assert verdict.avoided == {"a"}
+    verdict.update([Sickness("b", "slow_disk"), Sickness("a", "slow_network")], [THREE], 2_000)
+    assert verdict.avoided == {"a"}
 
 
 def test_earlier_crashes_of_one_node_do_not_hide_a_slow_one():

@@ -17,8 +17,8 @@ from pkgutil import iter_modules
 from textwrap import dedent
 from types import CodeType, FunctionType
 
-#: The `group` of the bugs that the core simulation searches for, and of those that the seeds with small disks find.
-CORE, SPACE = "core", "space"
+#: The `group` of the bugs that the simulations `--core`, `--space` and `--health` search for.
+CORE, SPACE, HEALTH = "core", "space", "health"
 #: Matches the `def` line of a function, after its decorators.
 _DEFINITION = re.compile(r"^(async )?def ", re.MULTILINE)
 
@@ -30,7 +30,7 @@ class Bug:
     where: str
     old: str
     new: str
-    #: The service that whole nodes host while seeds search for this bug, one of `plan.MODES`, `CORE` or `SPACE`.
+    #: The service that whole nodes host while seeds search for this bug, one of `plan.MODES`, or one of the above.
     group: str = CORE
     symptom: str = ""
     #: Numbers in the list of known bugs of other systems (tests/CHECKLIST.md).

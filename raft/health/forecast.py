@@ -1,0 +1,88 @@
+"""Predicts how well each member would be served under another leader. This module does no I/O.
+
+Both links of a comparison are taken from the same member's figures, so an outage of that member affects them alike.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+from operator import attrgetter
+
+from ..core.quorum import quorum_size
+from ..core.types import Configuration, NodeId
+from .figures import Figures, Level, have_lost_each_other
+
+#: A member is not worse off if its latency rises by at most this factor, plus the resolution of the measurements.
+SLOWER_MAX, RESOLUTION_MS = 1.15, 1
+
+#: The duration of a write at each member.
+Latencies = Mapping[NodeId, float]
+
+_median, _worst = attrgetter("median"), attrgetter("worst")
+
+
+class Forecast:
+    """Compares other leaders with the sick node `sick`. `figures` has the nodes that `sick` hears, and its own."""
+
+    def __init__(self, sick: NodeId, group: Configuration, figures: Mapping[NodeId, Figures]) -> None:
+        self._sick, self._voters = sick, group.voters
+        self._figures = {name: figures[name] for name in group.members if name in figures}
+
+    def best(self, candidates: Iterable[NodeId]) -> NodeId:
+        """Returns the candidate that reaches the most members, and among those the fastest."""
+
+        def rank(leader: NodeId) -> tuple[int, float]:
+            return len(self._cut_off(leader, self._sick)), sum(self._latencies_ms(leader, _median).values())
+
+        return min(candidates, key=rank)
+
+    def is_harmless(self, successor: NodeId) -> bool:
+        """Returns True if the figures show that no member would be worse off under `successor`."""
+        after_ms, before_ms = (self._latencies_ms(each, _median) for each in (successor, self._sick))
+        return not self._cut_off(successor, self._sick) and not _is_slower(after_ms, before_ms)
+
+    def worst_latencies_ms(self) -> Latencies:
+        """Returns the latencies under the sick node in its worst second."""
+        return self._latencies_ms(self._sick, _worst)
+
+    def does_harm(self, leader: NodeId, before_ms: Latencies) -> bool:
+        """Returns True if the figures show that a member is worse off under `leader` than under the sick node.
+
+        The load makes any leader look slower than a follower. So the sick node's links count as no faster than they
+        were under the load, in `before_ms`, or than its link to `leader` is now. Busy event loops do not count.
+        """
+        if leader not in self._figures or self._cut_off(self._sick, leader):
+            return False
+        if self._cut_off(leader, self._sick):
+            return True
+        after_ms = self._latencies_ms(leader, lambda each: min(each.median, each.usual))
+        loaded_ms = self._latencies_ms(self._sick, _median, self._figures[self._sick].round_trips[leader].median)
+        return _is_slower(after_ms, before_ms) and _is_slower(after_ms, loaded_ms)
+
+    def _cut_off(self, leader: NodeId, rival: NodeId) -> list[NodeId]:
+        """Returns the members whose link to `leader` is down, or has broken recently unlike that to `rival`."""
+        figures = self._figures
+        return [
+            name
+            for name, each in figures.items()
+            if name != leader
+            and not (
+                each.round_trips.get(leader, Level()).is_complete
+                and have_lost_each_other(figures, name, leader) <= have_lost_each_other(figures, name, rival)
+            )
+        ]
+
+    def _latencies_ms(self, leader: NodeId, delay: Callable[[Level], int], link_ms_min: int = 0) -> Latencies:
+        """Omits the sick node, because its clients leave it."""
+        links = {name: each.round_trips.get(leader) for name, each in self._figures.items()}
+        links_ms = {name: max(delay(each), link_ms_min) if each else inf for name, each in links.items()}
+        links_ms[leader] = 0
+        stored_ms = sorted(
+            links_ms[name] + delay(self._figures[name].disk or Level()) if name in links_ms else inf
+            for name in self._voters
+        )
+        commit_ms = stored_ms[quorum_size(len(self._voters)) - 1]
+        return {name: ms + commit_ms for name, ms in links_ms.items() if name != self._sick}
+
+
+def _is_slower(after_ms: Latencies, before_ms: Latencies) -> bool:
+    return any(ms > SLOWER_MAX * before_ms.get(name, inf) + RESOLUTION_MS for name, ms in after_ms.items())

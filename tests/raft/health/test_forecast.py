@@ -1,0 +1,72 @@
+"""Tests which successors the sick leader a may choose, and when a transfer has done harm."""
+
+import pytest
+
+from mufakat_server.raft.core.types import Configuration
+from mufakat_server.raft.health.figures import Level
+from mufakat_server.raft.health.forecast import Forecast
+from tests.raft.health.figures import BROKEN, figures_of, steady
+
+SLOW_DISK = {"disk": steady(100)}
+
+
+def forecast(nodes="abc", heard=None, **options):
+    figures = figures_of(nodes, **{"a": SLOW_DISK, **options})
+    return Forecast("a", Configuration(voters=tuple(nodes)), {name: figures[name] for name in heard or nodes})
+
+
+def lost(peers):
+    return {"lost": tuple(peers)}
+
+
+SUCCESSORS = {
+    "equal links": ({}, "bc"),
+    "link between followers is down": ({"links": {"bc": None}}, ""),
+    "link between followers was down": ({"links": {"bc": BROKEN}}, ""),
+    "link between followers was lost earlier": ({"b": lost("c"), "c": lost("b")}, ""),
+    "one follower has crashed earlier": ({"b": lost("c")}, "bc"),
+    "one follower was isolated earlier": ({"a": {**SLOW_DISK, **lost("c")}, "b": lost("c"), "c": lost("ab")}, "b"),
+    "slow link between followers": ({"slow_links": ["bc"]}, ""),
+    "the leader's links are slow too": ({"slow_links": ["ab", "ac", "bc"]}, "bc"),
+    "five nodes with one broken link": ({"nodes": "abcde", "links": {"bc": None}}, "de"),
+    "a node that the leader does not hear": ({"nodes": "abcde", "heard": "abcd", "links": {"be": None}}, "bcd"),
+    "one follower is far away": ({"nodes": "abcde", "slow_links": ["ae", "be", "ce", "de"]}, "bcd"),
+}
+
+
+@pytest.mark.parametrize("case", SUCCESSORS)
+def test_a_successor_serves_each_member_at_least_as_well(case):
+    options, expected = SUCCESSORS[case]
+    candidates = options.get("heard", options.get("nodes", "abc"))[1:]
+
+    assert "".join(filter(forecast(**options).is_harmless, candidates)) == expected
+
+
+def test_the_best_successor_reaches_the_most_members_and_is_the_fastest():
+    assert forecast("abcde", links={"bc": None}, slow_links=["cd"]).best("bcde") == "e"
+    assert forecast("abcde", links={"bc": None}, slow_links=["cd"]).best("bd") == "d"
+
+
+HARMS = {
+    "nothing changes": ({}, False),
+    "a link of the successor breaks": ({"links": {"bc": BROKEN}}, True),
+    "a link of the successor fills up": ({"slow_links": ["bc"]}, True),
+    "all links of the successor fill up": ({"slow_links": ["ab", "bc"]}, False),
+    "the successor is busy": ({"links": {"bc": Level(0, 150, 150, is_complete=True)}}, False),
+    "a member is cut off from both": ({"links": {"ac": BROKEN, "bc": BROKEN}}, False),
+    "a member has stopped": ({"heard": "ab", "links": {"bc": BROKEN}}, False),
+    "the successor has stopped": ({"heard": "ac", "links": {"bc": BROKEN}}, False),
+}
+
+
+@pytest.mark.parametrize("case", HARMS)
+def test_a_transfer_has_done_harm_if_the_former_leader_would_serve_a_member_better(case):
+    options, expected = HARMS[case]
+
+    assert forecast(**options).does_harm("b", forecast().worst_latencies_ms()) == expected
+
+
+def test_a_link_that_was_as_slow_under_the_former_leader_is_no_harm():
+    loaded = forecast(slow_links=["ab", "ac"])
+
+    assert not forecast(slow_links=["bc"]).does_harm("b", loaded.worst_latencies_ms())
