@@ -68,10 +68,15 @@ class Examination:
             self._round_trips[peer] = Series(ROUND_TRIP_QUANTILE, missed_seconds=self._seconds)
         self._add(self._round_trips[peer], round_trip_ms, peer_late_ms + self.late_ms(now_ms))
 
+    def on_lost(self, peer: NodeId) -> None:
+        """Records a broken connection. A short outage may leave no whole second without samples."""
+        if peer in self._round_trips:
+            self._round_trips[peer].miss_last_second()
+
     def usual_delay_ms(self) -> int:
         """Returns the longest usual delay of the disk and the links, or 0 if a link has hidden it by an outage."""
         links = self.figures.round_trips.values()
-        is_known = all(each.is_complete for each in links)
+        is_known = not any(each.missed_seconds for each in links)
         return max(each.usual for each in (self.figures.disk or Level(), *links)) if is_known else 0
 
     def _add(self, series: Series, delay_ms: int, late_ms: int) -> None:

@@ -11,6 +11,8 @@ from ..core.types import NodeId
 
 #: A level describes this many seconds. A value is *usual* if `RECURRING_SECONDS` of them have reached it.
 WINDOW_SECONDS, RECURRING_SECONDS = 6, 3
+#: A link or a node is less steady than another one if it was lost this many times more.
+RECURRING_LOSSES = 2
 #: The quantile that selects the lower one of two middle samples.
 LOW_MEDIAN = 0.499
 
@@ -23,8 +25,8 @@ class Level(Struct, frozen=True, array_like=True):
     worst: int = 0
     #: The delay of a typical request, whatever its cause.
     median: int = 0
-    #: True if each second has samples. A link without them is down, and no standard for other links.
-    is_complete: bool = False
+    #: The seconds without samples. A link that has any was down, and is no standard for other links.
+    missed_seconds: int = 0
 
 
 class Figures(Struct, frozen=True, array_like=True):
@@ -46,16 +48,16 @@ class Figures(Struct, frozen=True, array_like=True):
     is_saturated: bool = False
     #: The peers whose connections keep breaking.
     unsteady: tuple[NodeId, ...] = ()
-    #: The peers whose connections have broken recently, even once.
-    lost: tuple[NodeId, ...] = ()
+    #: By peer: how often its connection has broken recently.
+    losses: dict[NodeId, int] = {}
     #: The results of the node's own transfers: causes, and a new leader by group. See `raft.health.succession`.
     doubted: tuple[str, ...] = ()
     corrections: dict[str, NodeId] = {}
 
 
-def have_lost_each_other(figures: Mapping[NodeId, Figures], one: NodeId, other: NodeId) -> bool:
-    """Returns True if the link between two nodes has broken recently. After a crash, only one end knows a loss."""
-    return other in figures[one].lost and one in figures[other].lost
+def link_losses(figures: Mapping[NodeId, Figures], one: NodeId, other: NodeId) -> int:
+    """Returns how often the link between two nodes has broken. A loss that only one end remembers was a crash."""
+    return min(figures[one].losses.get(other, 0), figures[other].losses.get(one, 0))
 
 
 class Report(Struct, frozen=True, array_like=True):
@@ -93,6 +95,10 @@ class Series:
         """An *explained* delay has another known cause. It does not count for `Level.usual`."""
         self._samples.append((0 if is_explained else delay_ms, delay_ms))
 
+    def miss_last_second(self) -> None:
+        if self._seconds:
+            self._seconds[-1] = None
+
     def end_second(self) -> Level | None:
         """Returns None if no second of the window has a sample."""
         self._seconds.append(self._condense() if self._samples else None)
@@ -103,7 +109,7 @@ class Series:
             usual=ranked[RECURRING_SECONDS - 1].unexplained_ms if len(ranked) >= RECURRING_SECONDS else 0,
             worst=max(each.total_ms for each in ranked),
             median=median_high(each.median_ms for each in ranked),
-            is_complete=len(ranked) == len(self._seconds),
+            missed_seconds=len(self._seconds) - len(ranked),
         )
 
     def _condense(self) -> _Second:

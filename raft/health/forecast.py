@@ -9,7 +9,7 @@ from operator import attrgetter
 
 from ..core.quorum import quorum_size
 from ..core.types import Configuration, NodeId
-from .figures import Figures, Level, have_lost_each_other
+from .figures import RECURRING_LOSSES, Figures, Level, link_losses
 
 #: A member is not worse off if its latency rises by at most this factor, plus the resolution of the measurements.
 SLOWER_MAX, RESOLUTION_MS = 1.15, 1
@@ -21,11 +21,11 @@ _median, _worst = attrgetter("median"), attrgetter("worst")
 
 
 class Forecast:
-    """Compares other leaders with the sick node `sick`. `figures` has the nodes that `sick` hears, and its own."""
+    """Compares other leaders with the sick node `sick`. `figures` has the nodes that `sick` reaches."""
 
     def __init__(self, sick: NodeId, group: Configuration, figures: Mapping[NodeId, Figures]) -> None:
         self._sick, self._voters = sick, group.voters
-        self._figures = {name: figures[name] for name in group.members if name in figures}
+        self._figures = {name: figures[name] for name in (sick, *group.members) if name in figures}
 
     def best(self, candidates: Iterable[NodeId]) -> NodeId:
         """Returns the candidate that reaches the most members, and among those the fastest."""
@@ -44,32 +44,33 @@ class Forecast:
         """Returns the latencies under the sick node in its worst second."""
         return self._latencies_ms(self._sick, _worst)
 
-    def does_harm(self, leader: NodeId, before_ms: Latencies) -> bool:
-        """Returns True if the figures show that a member is worse off under `leader` than under the sick node.
+    def does_harm(self, leader: NodeId, before_ms: Latencies, missed_seconds_max: int = 0) -> bool:
+        """Returns True if the figures show that a member is worse off under `leader` than under the sick node. An
+        outage of up to `missed_seconds_max` is no harm.
 
         The load makes any leader look slower than a follower. So the sick node's links count as no faster than they
         were under the load, in `before_ms`, or than its link to `leader` is now. Busy event loops do not count.
         """
         if leader not in self._figures or self._cut_off(self._sick, leader):
             return False
-        if self._cut_off(leader, self._sick):
+        if self._cut_off(leader, self._sick, missed_seconds_max):
             return True
         after_ms = self._latencies_ms(leader, lambda each: min(each.median, each.usual))
         loaded_ms = self._latencies_ms(self._sick, _median, self._figures[self._sick].round_trips[leader].median)
         return _is_slower(after_ms, before_ms) and _is_slower(after_ms, loaded_ms)
 
-    def _cut_off(self, leader: NodeId, rival: NodeId) -> list[NodeId]:
-        """Returns the members whose link to `leader` is down, or has broken recently unlike that to `rival`."""
-        figures = self._figures
-        return [
-            name
-            for name, each in figures.items()
-            if name != leader
-            and not (
-                each.round_trips.get(leader, Level()).is_complete
-                and have_lost_each_other(figures, name, leader) <= have_lost_each_other(figures, name, rival)
-            )
-        ]
+    def _cut_off(self, leader: NodeId, rival: NodeId, missed_seconds_max: int = 0) -> list[NodeId]:
+        """Returns the members whose link to `leader` is down, or breaks more often than that to `rival`."""
+
+        def is_cut_off(name: NodeId) -> bool:
+            link = self._figures[name].round_trips.get(leader)
+            # The rival has no link to itself, so its best link is the standard.
+            others = self._figures.keys() - {rival} if name == rival else (rival,)
+            losses_min = min(link_losses(self._figures, name, each) for each in others)
+            is_unsteady = link_losses(self._figures, name, leader) >= losses_min + RECURRING_LOSSES
+            return link is None or link.missed_seconds > missed_seconds_max or is_unsteady
+
+        return [name for name in self._figures if name != leader and is_cut_off(name)]
 
     def _latencies_ms(self, leader: NodeId, delay: Callable[[Level], int], link_ms_min: int = 0) -> Latencies:
         """Omits the sick node, because its clients leave it."""

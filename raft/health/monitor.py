@@ -37,8 +37,8 @@ PAUSED_MS_MAX = 400
 WRITE_AGE_MS_MAX = STUCK_MS // 6
 #: A peer is unsteady while it was lost this many times within this time.
 LOSSES_WITHIN_MS = {2: 10_000, 4: 150_000}
-#: A single loss is reported for this long.
-LOST_MS = 60_000
+#: A node remembers at most this many losses of a peer.
+LOSSES_MAX = 32
 #: Losses within this time are one event, because two nodes have several connections.
 SAME_LOSS_MS = 1_500
 
@@ -54,14 +54,14 @@ class _Peer:
     heard_ms: int = 0
     #: The field of the last figures. It outlasts the connection.
     doubted: tuple[str, ...] = ()
-    losses_ms: deque[int] = field(default_factory=lambda: deque(maxlen=max(LOSSES_WITHIN_MS)))
+    losses_ms: deque[int] = field(default_factory=lambda: deque(maxlen=LOSSES_MAX))
 
     def is_unsteady(self, now_ms: int) -> bool:
         losses = self.losses_ms
         return any(len(losses) >= count and now_ms - losses[-count] < ms for count, ms in LOSSES_WITHIN_MS.items())
 
-    def was_lost(self, now_ms: int) -> bool:
-        return bool(self.losses_ms) and (now_ms - self.losses_ms[-1] < LOST_MS or self.is_unsteady(now_ms))
+    def recent_losses(self, now_ms: int) -> int:
+        return sum([now_ms - each < max(LOSSES_WITHIN_MS.values()) for each in self.losses_ms])
 
 
 class Monitor:
@@ -133,6 +133,8 @@ class Monitor:
         figures, peer.figures = peer.figures, None
         # The peer may return with another monotonic clock.
         self._transits_ms.pop(name, None)
+        if figures and self._examination is not None:
+            self._examination.on_lost(name)
         if figures and figures.is_serving and not (peer.losses_ms and now_ms - peer.losses_ms[-1] < SAME_LOSS_MS):
             peer.losses_ms.append(now_ms)
             if peer.is_unsteady(now_ms):
@@ -162,10 +164,10 @@ class Monitor:
         now_ms = self._now_ms()
         backlog_bytes = min((each.unsent_bytes for each in self._links.links.values() if each.connected), default=0)
         examination.on_tick(self._replicas[0].now_ms(), self._take_writes_ms(), backlog_bytes)
-        if now_ms >= self._report_due_ms:
-            self._report()
         if now_ms >= self._verdict_due_ms:
             self._judge(now_ms)
+        if now_ms >= self._report_due_ms:
+            self._report()
         if now_ms < self._examined_until_ms or self._verdict.avoided:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._on_tick, examination)
         else:
@@ -193,7 +195,7 @@ class Monitor:
             is_serving=is_serving,
             write_age_ms=max(map(_write_age_ms, self._replicas)),
             unsteady=tuple([name for name, peer in self._peers.items() if peer.is_unsteady(now_ms)]),
-            lost=tuple([name for name, peer in self._peers.items() if peer.was_lost(now_ms)]),
+            losses={name: count for name, peer in self._peers.items() if (count := peer.recent_losses(now_ms))},
             doubted=doubted,
             corrections=self._succession.corrections,
         )

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from mufakat_server.common.telemetry.logs import get_logger
 
 from ..core.quorum import is_quorum
-from ..core.types import NodeId
+from ..core.types import NO_NODE, NodeId
 from ..leadership import responsive_successors
 from ..node import RaftNode
-from .figures import WINDOW_SECONDS, Figures
+from .figures import RECURRING_SECONDS, WINDOW_SECONDS, Figures
 from .forecast import Forecast, Latencies
 from .sickness import Cause
 from .verdict import Verdict
@@ -25,7 +25,8 @@ RETRY_MS = 10_000
 STAYED_MS = 1000 * WINDOW_SECONDS + 2_000
 #: A harm counts after this time, because two links that fail together do not recover together.
 HARM_MS = 2_500
-#: A transfer is watched for this long, and then until this node's verdict ends.
+#: A transfer is watched for this long, and then until this node's verdict ends. In this time, even one short outage
+#: of a link is a harm, because the link may be flapping.
 WATCHED_MS = 30_000
 #: A failed experiment is not repeated for this long.
 FAILED_MS = 600_000
@@ -37,6 +38,7 @@ logger = get_logger("raft.health")
 class _Experiment:
     """The transfer of one group."""
 
+    successor: NodeId
     before_ms: Latencies
     #: The last time at which no member was worse off.
     harmless_ms: int
@@ -45,7 +47,7 @@ class _Experiment:
 
 
 class Succession:
-    """In all methods, `causes` are this node's current symptoms, and `figures` has the nodes that it hears."""
+    """In all methods, `causes` are this node's current symptoms, and `figures` has the reachable nodes."""
 
     def __init__(self, replicas: Sequence[RaftNode], verdict: Verdict) -> None:
         self._replicas, self._verdict = replicas, verdict
@@ -78,7 +80,7 @@ class Succession:
                 candidates = [each for each in candidates if not is_kept and forecast.is_harmless(each)]
             if candidates and self._transfer(replica, to := forecast.best(candidates), now_ms):
                 logger.warning("this node is sick, and transfers its leadership", group=group, to=to)
-                self._experiments[group] = _Experiment(forecast.worst_latencies_ms(), now_ms)
+                self._experiments[group] = _Experiment(to, forecast.worst_latencies_ms(), now_ms)
                 self._transferred_ms, self._doubted = now_ms, () if is_stuck else tuple(causes)
 
     def review(self, causes: Collection[Cause], figures: Mapping[NodeId, Figures], now_ms: int) -> None:
@@ -101,13 +103,17 @@ class Succession:
         self, replica: RaftNode, experiment: _Experiment, figures: Mapping[NodeId, Figures], now_ms: int
     ) -> None:
         leader, forecast = replica.leader, Forecast(self._id, replica.configuration, figures)
-        if replica.leads or not forecast.does_harm(leader, experiment.before_ms):
+        missed_seconds_max = 0 if now_ms - self._transferred_ms < WATCHED_MS else RECURRING_SECONDS
+        if leader not in (NO_NODE, self._id, experiment.successor, *experiment.failed):
+            # An operator or an election has chosen this leader.
+            del self._experiments[replica.group]
+        elif replica.leads or not forecast.does_harm(leader, experiment.before_ms, missed_seconds_max):
             experiment.harmless_ms = now_ms
         elif now_ms - experiment.harmless_ms >= HARM_MS:
             experiment.failed.add(leader)
             untried = self._healthy(figures) - experiment.failed
             others = [each for each in replica.configuration.voters if each in untried and forecast.is_harmless(each)]
-            self.corrections[replica.group] = forecast.best(others or [self._id])
+            experiment.successor = self.corrections[replica.group] = forecast.best(others or [self._id])
             if not others:
                 # This node stays the leader, so the doubt could only hide its verdict.
                 self._kept_until_ms[replica.group], self._doubted = now_ms + FAILED_MS, ()

@@ -11,7 +11,7 @@ from operator import attrgetter
 
 from ..core.quorum import is_quorum, quorum_size
 from ..core.types import NodeId
-from .figures import Figures, Level, have_lost_each_other
+from .figures import RECURRING_LOSSES, Figures, Level, link_losses
 from .sickness import CAUSES, Cause, Sickness
 
 #: A node is slow if its delay exceeds this multiple of its peers' delay by a margin.
@@ -45,7 +45,7 @@ def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) ->
         peers = {each: figures[each] for each in group.voters if each != node and each in figures}
         witnesses = [name for name, each in peers.items() if node in each.unsteady]
         majorities = combinations(witnesses, quorum_size(len(group.voters)))
-        if any(_are_steady(each, figures) for each in majorities):
+        if any(_are_steadier(each, node, figures) for each in majorities):
             yield Sickness(node, "unstable_connection")
         if (own := figures.get(node)) is None:
             continue
@@ -58,8 +58,10 @@ def symptoms(group: Group, figures: Mapping[NodeId, Figures], margin_ms: int) ->
                     yield Sickness(node, cause, int(own_ms), int(peers_ms))
 
 
-def _are_steady(nodes: Iterable[NodeId], figures: Mapping[NodeId, Figures]) -> bool:
-    return not any(have_lost_each_other(figures, *pair) for pair in combinations(nodes, 2))
+def _are_steadier(peers: Sequence[NodeId], node: NodeId, figures: Mapping[NodeId, Figures]) -> bool:
+    """Returns True if the peers have lost `node` more often than each other."""
+    shared = max((link_losses(figures, *pair) for pair in combinations(peers, 2)), default=0)
+    return not shared or all(figures[each].losses.get(node, 0) >= shared + RECURRING_LOSSES for each in peers)
 
 
 def _write_ms(figures: Figures) -> int:
@@ -97,7 +99,7 @@ def _delays(
 
 
 def _worst_ms(link: Level) -> float:
-    return link.worst if link.is_complete else inf
+    return inf if link.missed_seconds else link.worst
 
 
 @dataclass(slots=True)

@@ -166,6 +166,26 @@ def test_the_leadership_returns_if_the_successor_loses_a_member():
         assert (world.leader("cache").name, causes(world)) == ("n1", {"n1": "slow_network"})
 
 
+def test_neither_a_short_outage_nor_the_choice_of_an_operator_is_corrected():
+    with cluster("n1", "lock") as world:
+        distant(world)
+        world.sleep(4 * WITHIN_S)
+        successor = world.leader("lock").name
+        other = ({"n2", "n3"} - {successor}).pop()
+
+        world.cut("n2", "n3")
+        world.sleep(1.5)
+        world.mend()
+        world.sleep(WITHIN_S)
+        assert world.leader("lock").name == successor
+
+        post(world, other, "/admin/transfer_leader", group="lock", to=other)
+        world.sleep(1)
+        world.cut("n2", "n3")
+        world.sleep(WITHIN_S)
+        assert world.leader("lock").name == other
+
+
 def test_a_link_that_is_down_does_not_make_other_links_look_slow():
     with cluster("n1") as world:
         for name in NODES:

@@ -5,11 +5,11 @@ from msgspec.structs import replace
 from mufakat_server.raft.health.figures import Figures, Level
 
 #: A fast link that was down for a part of the window.
-BROKEN = Level(2, 2, 2, is_complete=False)
+BROKEN = Level(2, 2, 2, missed_seconds=1)
 
 
 def steady(ms):
-    return Level(ms, ms, ms, is_complete=True)
+    return Level(ms, ms, ms)
 
 
 def figures_of(nodes="abc", slow_links=(), links=(), **changes):

@@ -15,21 +15,23 @@ def forecast(nodes="abc", heard=None, **options):
     return Forecast("a", Configuration(voters=tuple(nodes)), {name: figures[name] for name in heard or nodes})
 
 
-def lost(peers):
-    return {"lost": tuple(peers)}
+def lost(peers, times=2):
+    return {"losses": dict.fromkeys(peers, times)}
 
 
 SUCCESSORS = {
     "equal links": ({}, "bc"),
     "link between followers is down": ({"links": {"bc": None}}, ""),
     "link between followers was down": ({"links": {"bc": BROKEN}}, ""),
-    "link between followers was lost earlier": ({"b": lost("c"), "c": lost("b")}, ""),
+    "link between followers keeps breaking": ({"b": lost("c"), "c": lost("b")}, ""),
+    "link between followers has broken once": ({"b": lost("c", 1), "c": lost("b", 1)}, "bc"),
+    "the whole network was down": ({"a": {**SLOW_DISK, **lost("bc")}, "b": lost("ac"), "c": lost("ab")}, "bc"),
     "one follower has crashed earlier": ({"b": lost("c")}, "bc"),
     "one follower was isolated earlier": ({"a": {**SLOW_DISK, **lost("c")}, "b": lost("c"), "c": lost("ab")}, "b"),
     "slow link between followers": ({"slow_links": ["bc"]}, ""),
     "the leader's links are slow too": ({"slow_links": ["ab", "ac", "bc"]}, "bc"),
     "five nodes with one broken link": ({"nodes": "abcde", "links": {"bc": None}}, "de"),
-    "a node that the leader does not hear": ({"nodes": "abcde", "heard": "abcd", "links": {"be": None}}, "bcd"),
+    "a node that the leader does not reach": ({"nodes": "abcde", "heard": "abcd", "links": {"be": None}}, "bcd"),
     "one follower is far away": ({"nodes": "abcde", "slow_links": ["ae", "be", "ce", "de"]}, "bcd"),
 }
 
@@ -52,7 +54,7 @@ HARMS = {
     "a link of the successor breaks": ({"links": {"bc": BROKEN}}, True),
     "a link of the successor fills up": ({"slow_links": ["bc"]}, True),
     "all links of the successor fill up": ({"slow_links": ["ab", "bc"]}, False),
-    "the successor is busy": ({"links": {"bc": Level(0, 150, 150, is_complete=True)}}, False),
+    "the successor is busy": ({"links": {"bc": Level(0, 150, 150)}}, False),
     "a member is cut off from both": ({"links": {"ac": BROKEN, "bc": BROKEN}}, False),
     "a member has stopped": ({"heard": "ab", "links": {"bc": BROKEN}}, False),
     "the successor has stopped": ({"heard": "ac", "links": {"bc": BROKEN}}, False),
@@ -64,6 +66,13 @@ def test_a_transfer_has_done_harm_if_the_former_leader_would_serve_a_member_bett
     options, expected = HARMS[case]
 
     assert forecast(**options).does_harm("b", forecast().worst_latencies_ms()) == expected
+
+
+def test_a_short_outage_can_be_tolerated():
+    before_ms = forecast().worst_latencies_ms()
+
+    assert not forecast(links={"bc": BROKEN}).does_harm("b", before_ms, missed_seconds_max=1)
+    assert forecast(links={"bc": Level(2, 2, 2, missed_seconds=2)}).does_harm("b", before_ms, missed_seconds_max=1)
 
 
 def test_a_link_that_was_as_slow_under_the_former_leader_is_no_harm():

@@ -17,7 +17,7 @@ def found(figures, group=THREE):
 
 
 SLOW_DISK, PAUSED, STUCK = {"disk": steady(50)}, {"pauses": steady(700)}, {"write_age_ms": 4_000}
-LOST_ALL = {"unsteady": tuple("abc"), "lost": tuple("abc")}
+LOST_ALL = {"unsteady": tuple("abc"), "losses": dict.fromkeys("abc", 2)}
 CASES = {
     "healthy": ({}, []),
     "slow disk": ({"b": SLOW_DISK}, ["b slow_disk"]),
@@ -44,6 +44,10 @@ CASES = {
     "link between followers is down": ({"slow_links": ["ab", "ac"], "links": {"bc": None}}, []),
     "link between followers was down": ({"slow_links": ["ab", "ac"], "links": {"bc": BROKEN}}, []),
     "outages of the whole network": ({node: LOST_ALL for node in "abc"}, []),
+    "crashes after one outage of the whole network": (
+        {node: {"unsteady": ("b",), "losses": {"a": 1, "b": 3, "c": 1}} for node in "ac"},
+        ["b unstable_connection"],
+    ),
     "lost by all": (
         {"a": {"unsteady": ("b",)}, "b": {"unsteady": ("a", "c")}, "c": {"unsteady": ("b",)}},
         ["b unstable_connection"],
@@ -123,7 +127,7 @@ def test_a_late_event_loop_blames_neither_the_disk_nor_the_network_and_own_work_
 
     figures = examination.figures
     assert (figures.pauses.usual, figures.cpu_ms) == (paused_ms, 10 * cpu_ms)
-    assert figures.disk == figures.round_trips["b"] == Level(0, 120, 120, is_complete=True)
+    assert figures.disk == figures.round_trips["b"] == Level(0, 120, 120)
 
 
 @pytest.mark.parametrize(
@@ -146,7 +150,7 @@ def test_a_second_without_samples_is_no_evidence():
             series.add(ms)
         levels.append(series.end_second())
 
-    assert [each.is_complete for each in levels[:9]] == [True, *[False] * 6, True, False]
+    assert [each.missed_seconds for each in levels[:10]] == [0, *[1] * 6, 0, 1, 2]
     assert {(each.worst, each.median) for each in levels[:-1]} == {(40, 40)}
     assert levels[-1] is None
 

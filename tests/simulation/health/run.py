@@ -11,14 +11,14 @@ docs/internals/testing.md explains the exceptions.
 import gc
 import traceback
 import zlib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 from math import inf
-from statistics import median
+from statistics import mean, median
 from unittest.mock import patch
 
 from mufakat_server.raft.health.monitor import Monitor
@@ -35,6 +35,8 @@ SETTLE_S, MEASURED_S, TEN_MINUTES_S = 15, 12, 600
 #: The time from a correction until all nodes follow the new leader.
 RECOVERY_S = 2
 SLOWER_MAX = 1.25
+#: Shares of a node's requests: the most that may fail in addition to others, and the most at a healthy node.
+MORE_FAILURES_MAX, HEALTHY_FAILURES_MAX = 0.5, 0.1
 #: Nodes measure in whole milliseconds, so they cannot see a smaller difference.
 RESOLUTION_MS = 1.0
 #: A run without verdicts is repeated with this many other random delays before a difference counts.
@@ -64,8 +66,8 @@ class Run:
     corrected_s: float = -inf
     outcome: Outcome = field(default_factory=partial(Outcome, 0))
 
-    def failures(self) -> Counter[str]:
-        return Counter(each.node for each in self.requests if each.status != 200)
+    def failed_share(self, node: str) -> float:
+        return mean([each.status != 200 for each in self.requests if each.node == node] or [1])
 
     def median_ms(self, kind: str, node: str) -> float:
         return median([each.ms for each in self.requests if (each.node, each.kind) == (node, kind)] or [inf])
@@ -131,10 +133,11 @@ def _measure(world: World, clients: Clients, run: Run) -> None:
 def harms(plan: Plan, acting: Run, idle: Run) -> Iterator[tuple[str, str]]:
     """Yields the subject and the description of each way in which the run with verdicts is worse."""
     hung = {each.nodes[0] for each in plan.conditions if each.kind == "hung disk"}
-    for node, count in acting.failures().items():
-        if not idle.failures()[node] and node not in hung:
-            yield node, f"{node} fails {count} requests, and none without verdicts"
-    healthy = {*plan.nodes} - (plan.suspects & acting.sick) - {*acting.failures(), *idle.failures()}
+    shares = {node: (acting.failed_share(node), idle.failed_share(node)) for node in plan.nodes if node not in hung}
+    for node, (share, idle_share) in shares.items():
+        if share > (idle_share and idle_share + MORE_FAILURES_MAX):
+            yield node, f"{node} fails {share:.0%} of its requests, and {idle_share:.0%} without verdicts"
+    healthy = {node for node in shares if max(shares[node]) < HEALTHY_FAILURES_MAX} - (plan.suspects & acting.sick)
     swapped = acting.leaders ^ idle.leaders
     for kind, node in product(sorted({each.kind for each in idle.requests}), sorted(healthy)):
         # A leader has more work than a follower, but a shorter way. Two nodes that swap their roles swap that too.

@@ -10,7 +10,7 @@ BUGS = (
         "True",
         group=HEALTH,
         symptom="a sick leader hands over to a node that cannot reach the third one",
-        also=(("raft.health.succession:Succession._watch", "if replica.leads or", "if True or"),),
+        also=(("raft.health.succession:Succession._watch", "elif replica.leads or", "elif True or"),),
     ),
     Bug(
         "broken_link_counts_as_fast",
@@ -23,8 +23,8 @@ BUGS = (
     Bug(
         "harmful_transfer_stays",
         "raft.health.succession:Succession._watch",
-        "if replica.leads or",
-        "if True or",
+        "elif replica.leads or",
+        "elif True or",
         group=HEALTH,
         symptom="a link of the successor breaks or fills up after the transfer",
     ),
