@@ -52,6 +52,8 @@ class _Peer:
     #: The last figures on the current connection, and the time of their arrival.
     figures: Figures | None = None
     heard_ms: int = 0
+    #: True if both directions worked at that time. After an outage, a last attempt to connect can still fail.
+    is_linked: bool = False
     #: The field of the last figures. It outlasts the connection.
     doubted: tuple[str, ...] = ()
     losses_ms: deque[int] = field(default_factory=lambda: deque(maxlen=LOSSES_MAX))
@@ -133,9 +135,11 @@ class Monitor:
         figures, peer.figures = peer.figures, None
         # The peer may return with another monotonic clock.
         self._transits_ms.pop(name, None)
-        if figures and self._examination is not None:
+        if figures is None or not peer.is_linked:
+            return
+        if self._examination is not None:
             self._examination.on_lost(name)
-        if figures and figures.is_serving and not (peer.losses_ms and now_ms - peer.losses_ms[-1] < SAME_LOSS_MS):
+        if figures.is_serving and not (peer.losses_ms and now_ms - peer.losses_ms[-1] < SAME_LOSS_MS):
             peer.losses_ms.append(now_ms)
             if peer.is_unsteady(now_ms):
                 self._request_examination(now_ms)
@@ -222,6 +226,7 @@ class Monitor:
         peer, now_ms = self._peers[name], self._now_ms()
         is_first = peer.figures is None
         peer.figures, peer.heard_ms, peer.doubted = report.figures, now_ms, report.figures.doubted
+        peer.is_linked = name in self._links.links and self._links.links[name].connected
         transit_ms = self._transits_ms[name] = now_ms - report.steady_ms
         if report.wants_examination:
             self._examine(now_ms + FRESH_MS, now_ms)

@@ -67,7 +67,7 @@ class Run:
     outcome: Outcome = field(default_factory=partial(Outcome, 0))
 
     def failed_share(self, node: str) -> float:
-        return mean([each.status != 200 for each in self.requests if each.node == node] or [1])
+        return mean([each.status != 200 for each in self.requests if each.node == node])
 
     def median_ms(self, kind: str, node: str) -> float:
         return median([each.ms for each in self.requests if (each.node, each.kind) == (node, kind)] or [inf])
@@ -105,7 +105,7 @@ def run_once(plan: Plan, *, has_verdicts: bool, variant: int = 0) -> Run:
             Conditions(world, plan)
             world.sleep(max(each.start_s for each in plan.conditions) + SETTLE_S)
             _measure(world, clients, run)
-            if run.corrected_s > world.loop.time() - MEASURED_S - RECOVERY_S:
+            if run.corrected_s > world.loop.now_us / 1e6 - MEASURED_S - RECOVERY_S:
                 world.count("health: exception: a harm shows late, and is then corrected")
                 world.sleep(RECOVERY_S)
                 _measure(world, clients, run)
@@ -123,9 +123,10 @@ def run_once(plan: Plan, *, has_verdicts: bool, variant: int = 0) -> Run:
 
 
 def _measure(world: World, clients: Clients, run: Run) -> None:
-    began_s, clients.load_count = world.loop.time(), 0
+    began_s, clients.load_count = world.loop.now_us / 1e6, 0
     world.sleep(MEASURED_S)
     run.requests = [each for each in clients.requests if each.began_s >= began_s]
+    assert {each.node for each in run.requests} == {*world.nodes}, "each node must have measurements"
     run.load_per_second = clients.load_count / MEASURED_S
     run.leaders = {node.name for group in world.groups if (node := world.leader(group))}
 
