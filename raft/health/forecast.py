@@ -10,6 +10,7 @@ from operator import attrgetter
 from ..core.quorum import quorum_size
 from ..core.types import Configuration, NodeId
 from .figures import RECURRING_LOSSES, Figures, Level, link_losses
+from .verdict import HEADROOM
 
 #: A member is not worse off if its latency rises by at most this factor, plus the resolution of the measurements.
 SLOWER_MAX, RESOLUTION_MS = 1.15, 1
@@ -49,14 +50,19 @@ class Forecast:
         outage of up to `missed_seconds_max` is no harm.
 
         The load makes any leader look slower than a follower. So the sick node's links count as no faster than they
-        were under the load, in `before_ms`, or than its link to `leader` is now. Busy event loops do not count.
+        were under the load, in `before_ms`, or than its link to `leader` is now. A busy event loop counts only
+        if the sick node could get more processor time.
         """
         if leader not in self._figures or self._cut_off(self._sick, leader):
             return False
         if self._cut_off(leader, self._sick, missed_seconds_max):
             return True
+        own, other = self._figures[self._sick], self._figures[leader]
+        is_paused = other.pauses is not None and other.pauses.usual > 0
+        if is_paused and (own.cpu_available_ms or inf) >= HEADROOM * (other.cpu_available_ms or other.cpu_ms):
+            return _is_slower(self._latencies_ms(leader, _median), before_ms)
         after_ms = self._latencies_ms(leader, lambda each: min(each.median, each.usual))
-        loaded_ms = self._latencies_ms(self._sick, _median, self._figures[self._sick].round_trips[leader].median)
+        loaded_ms = self._latencies_ms(self._sick, _median, own.round_trips[leader].median)
         return _is_slower(after_ms, before_ms) and _is_slower(after_ms, loaded_ms)
 
     def _cut_off(self, leader: NodeId, rival: NodeId, missed_seconds_max: int = 0) -> list[NodeId]:

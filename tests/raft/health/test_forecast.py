@@ -49,12 +49,21 @@ def test_the_best_successor_reaches_the_most_members_and_is_the_fastest():
     assert forecast("abcde", links={"bc": None}, slow_links=["cd"]).best("bd") == "d"
 
 
+def starved(available_ms):
+    """b gets a fifth of a processor, and a could get `available_ms`."""
+    links = dict.fromkeys(("ab", "bc"), Level(0, 150, 150))
+    paused = {"pauses": steady(600), "cpu_available_ms": 200}
+    return {"links": links, "a": {**SLOW_DISK, "cpu_available_ms": available_ms}, "b": paused}
+
+
 HARMS = {
     "nothing changes": ({}, False),
     "a link of the successor breaks": ({"links": {"bc": BROKEN}}, True),
     "a link of the successor fills up": ({"slow_links": ["bc"]}, True),
     "all links of the successor fill up": ({"slow_links": ["ab", "bc"]}, False),
     "the successor is busy": ({"links": {"bc": Level(0, 150, 150)}}, False),
+    "the successor has less processor time": (starved(1000), True),
+    "both have little processor time": (starved(200), False),
     "a member is cut off from both": ({"links": {"ac": BROKEN, "bc": BROKEN}}, False),
     "a member has stopped": ({"heard": "ab", "links": {"bc": BROKEN}}, False),
     "the successor has stopped": ({"heard": "ac", "links": {"bc": BROKEN}}, False),

@@ -21,6 +21,8 @@ KINDS: dict[str, tuple[tuple[str, ...], tuple[int, ...]]] = {
 }
 #: These kinds often make a leader sick, so they are the likely second half of a pair.
 AT_THE_LEADER = ("slow disk", "slow disk", "slow network", "CPU limit")
+#: These kinds matter only under load.
+SCARCE = {"narrow network", "shared processor", "CPU limit"}
 GROUPS = (("cache",),) * 4 + (("queue",), ("lock", "cache"))
 #: The size of the values that the load writes.
 SMALL_BYTES, LARGE_BYTES = 100, 16_000
@@ -136,9 +138,8 @@ def _draw_condition(
 
 
 def _draw_load(random: Random, nodes: tuple[str, ...], conditions: tuple[Condition, ...]) -> Load | None:
-    """Narrow links and scarce processors matter only under load."""
     kinds = {each.kind for each in conditions}
-    if not kinds & {"narrow network", "shared processor", "CPU limit"} and random.random() < 0.8:
+    if not kinds & SCARCE and random.random() < 0.8:
         return None
     is_large = random.random() < (0.9 if "narrow network" in kinds else 0.2)
     where = random.choice((nodes, nodes, ("n1",), (random.choice(nodes),)))

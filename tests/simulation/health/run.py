@@ -27,7 +27,7 @@ from tests.simulation.campaign import Outcome
 from tests.simulation.forked import forked
 from tests.simulation.health.clients import Clients, Request
 from tests.simulation.health.conditions import Conditions
-from tests.simulation.health.plan import KINDS, Plan, draw_plan
+from tests.simulation.health.plan import KINDS, SCARCE, Plan, draw_plan
 from tests.simulation.http_requests import ask
 from tests.simulation.run import STORY_LINES, fixed_version
 
@@ -105,8 +105,9 @@ def run_once(plan: Plan, *, has_verdicts: bool, variant: int = 0) -> Run:
             Conditions(world, plan)
             world.sleep(max(each.start_s for each in plan.conditions) + SETTLE_S)
             _measure(world, clients, run)
-            if run.corrected_s > world.loop.now_us / 1e6 - MEASURED_S - RECOVERY_S:
-                world.count("health: exception: a harm shows late, and is then corrected")
+            is_late = run.corrected_s > world.loop.now_us / 1e6 - MEASURED_S - RECOVERY_S
+            if is_late or (run.corrected_s > 0 and any(map(run.failed_share, plan.nodes))):
+                world.count("health: exception: measured again after a correction")
                 world.sleep(RECOVERY_S)
                 _measure(world, clients, run)
             if plan.is_equal and run.moves_s:
@@ -139,12 +140,23 @@ def harms(plan: Plan, acting: Run, idle: Run) -> Iterator[tuple[str, str]]:
         if share > (idle_share and idle_share + MORE_FAILURES_MAX):
             yield node, f"{node} fails {share:.0%} of its requests, and {idle_share:.0%} without verdicts"
     healthy = {node for node in shares if max(shares[node]) < HEALTHY_FAILURES_MAX} - (plan.suspects & acting.sick)
+    if _is_overloaded(plan, idle) and _is_overloaded(plan, acting):
+        # The latencies are then waiting times, which depend on the node at which the load enters.
+        acting.outcome.cover["health: exception: no leader can carry the load"] = 1
+        if SLOWER_MAX * acting.load_per_second < idle.load_per_second:
+            yield "load", f"{acting.load_per_second:.0f} requests per second, and {idle.load_per_second:.0f} without"
+        return
     swapped = acting.leaders ^ idle.leaders
     for kind, node in product(sorted({each.kind for each in idle.requests}), sorted(healthy)):
         # A leader has more work than a follower, but a shorter way. Two nodes that swap their roles swap that too.
         idle_ms = max(idle.median_ms(kind, each) for each in (swapped if node in swapped else (node,)))
         if (ms := acting.median_ms(kind, node)) > SLOWER_MAX * idle_ms + RESOLUTION_MS:
             yield f"{kind} {node}", f"{kind} at {node} take {ms:.1f} ms, and {idle_ms:.1f} ms without verdicts"
+
+
+def _is_overloaded(plan: Plan, run: Run) -> bool:
+    is_scarce = any(each.is_equal and each.kind in SCARCE for each in plan.conditions)
+    return is_scarce and plan.load is not None and SLOWER_MAX * run.load_per_second < plan.load.per_second
 
 
 def _compare(plan: Plan, acting: Run) -> str:
