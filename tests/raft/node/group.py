@@ -9,6 +9,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
+from itertools import starmap
 from time import monotonic
 from typing import Any
 
@@ -63,11 +64,11 @@ class GroupClock:
         return events
 
 
-def _is_busy(disk: DiskQueue) -> bool:
+def _is_busy(disk: DiskQueue, is_full: bool) -> bool:
     """A write that waits for free space does not count, because only the test can end that wait."""
     if disk._closing.is_set():
         return not all(thread.done() for thread in disk._ends)
-    return bool(disk._futures or (disk.waiting and not disk._full))
+    return bool(disk._futures or (disk.waiting and not is_full))
 
 
 async def each_turn_until(predicate: Callable[[], Any]) -> None:
@@ -130,8 +131,9 @@ class Group:
         self.ahead_ms: dict[str, int] = defaultdict(int)
         self._machine, self._core = machine, core or {}
         self._config = {"voters": self.ids, "leader_wait_ms": 10_000, "request_timeout_ms": 10_000, **config}
-        self._disks: list[DiskQueue] = []
-        self.clock_ms = GroupClock(lambda: bool(self.nodes) and not any(map(_is_busy, self._disks)))
+        #: True for each disk that is full.
+        self._disks: dict[DiskQueue, bool] = {}
+        self.clock_ms = GroupClock(lambda: bool(self.nodes) and not any(starmap(_is_busy, self._disks.items())))
 
     async def __aenter__(self) -> "Group":
         for id in self.ids:
@@ -143,11 +145,16 @@ class Group:
 
     def start(self, id: str, *, must_be_admitted: bool = False, **config) -> RaftNode:
         """Starts a node from its disk."""
+
+        def on_full(is_full: bool) -> None:
+            self._disks[disk] = is_full
+            self.nodes[id].disk_full(is_full)
+
         storage, recovered = open_memory_storage(self.files[id])
         disk = DiskQueue(
             storage,
             on_fatal=lambda error: self.nodes[id].fail(error),
-            on_full=lambda full: self.nodes[id].disk_full(full),
+            on_full=on_full,
             on_batch=float,
             full_retry_seconds=0.005,
         )
@@ -166,7 +173,7 @@ class Group:
             standing=load_standing(MEMORY_DIRECTORY, recovered, files=self.files[id]) if must_be_admitted else None,
         )
         self.nodes[id] = self.network.receivers[id] = node
-        self._disks.append(disk)
+        self._disks[disk] = False
         node.start()
         return node
 
