@@ -32,7 +32,7 @@ from tests.simulation.http_requests import ask
 from tests.simulation.run import STORY_LINES, fixed_version
 
 SETTLE_S, MEASURED_S, TEN_MINUTES_S = 15, 12, 600
-#: The time from a correction until all nodes follow the new leader.
+#: The time from a transfer until all nodes follow the new leader.
 RECOVERY_S = 2
 SLOWER_MAX = 1.25
 #: Shares of a node's requests: the most that may fail in addition to others, and the most at a healthy node.
@@ -62,8 +62,6 @@ class Run:
     sick: set[str] = field(default_factory=set)
     #: The times at which verdicts moved the leadership, by group.
     moves_s: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
-    #: The time at which a transfer was last corrected.
-    corrected_s: float = -inf
     outcome: Outcome = field(default_factory=partial(Outcome, 0))
 
     def failed_share(self, node: str) -> float:
@@ -82,8 +80,6 @@ class _World(World):
         super().on_log(process, level, event, fields)
         if event in (TRANSFER, CORRECTION):
             self._run.moves_s[fields["group"]].append(self.loop.now_us / 1e6)
-            if event == CORRECTION:
-                self._run.corrected_s = self.loop.now_us / 1e6
         elif " is sick: " in event:
             self._run.sick.add(event.split()[0])
 
@@ -105,9 +101,10 @@ def run_once(plan: Plan, *, has_verdicts: bool, variant: int = 0) -> Run:
             Conditions(world, plan)
             world.sleep(max(each.start_s for each in plan.conditions) + SETTLE_S)
             _measure(world, clients, run)
-            is_late = run.corrected_s > world.loop.now_us / 1e6 - MEASURED_S - RECOVERY_S
-            if is_late or (run.corrected_s > 0 and any(map(run.failed_share, plan.nodes))):
-                world.count("health: exception: measured again after a correction")
+            began_s = world.loop.now_us / 1e6 - MEASURED_S - RECOVERY_S
+            is_late = any(each[-1] > began_s for each in run.moves_s.values())
+            if is_late or (world.cover[f"log: {CORRECTION}"] and any(map(run.failed_share, plan.nodes))):
+                world.count("health: exception: measured again after a late transfer or a correction")
                 world.sleep(RECOVERY_S)
                 _measure(world, clients, run)
             if plan.is_equal and run.moves_s:
