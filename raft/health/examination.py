@@ -74,7 +74,7 @@ class Examination:
             self._round_trips[peer].miss_last_second()
 
     def usual_delay_ms(self) -> int:
-        """Returns the longest usual delay of the disk and the links, or 0 if a link has hidden it by an outage."""
+        """Returns the longest usual delay of the disk and the links, or 0 if a link lacks samples."""
         links = self.figures.round_trips.values()
         is_known = not any(each.missed_seconds for each in links)
         return max(each.usual for each in (self.figures.disk or Level(), *links)) if is_known else 0

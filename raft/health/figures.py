@@ -11,7 +11,7 @@ from ..core.types import NodeId
 
 #: A level describes this many seconds. A value is *usual* if `RECURRING_SECONDS` of them have reached it.
 WINDOW_SECONDS, RECURRING_SECONDS = 6, 3
-#: A link or a node is less steady than another one if it was lost this many times more.
+#: A link or a node counts as unsteady if it has at least this many more losses than the others.
 RECURRING_LOSSES = 2
 #: The quantile that selects the lower one of two middle samples.
 LOW_MEDIAN = 0.499

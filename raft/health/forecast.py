@@ -49,9 +49,10 @@ class Forecast:
         """Returns True if the figures show that a member is worse off under `leader` than under the sick node. An
         outage of up to `missed_seconds_max` is no harm.
 
-        The load makes any leader look slower than a follower. So the sick node's links count as no faster than they
-        were under the load, in `before_ms`, or than its link to `leader` is now. A busy event loop counts only
-        if the sick node could get more processor time.
+        The load makes any leader look slower than a follower. So `leader` must be slower than `before_ms`, the
+        latencies under the sick node before the transfer. If `leader` is paused and the sick node could get more
+        processor time, that is enough. Otherwise the delays of busy event loops are ignored, and the sick node must
+        still be faster if all its links were as slow as its link to `leader`.
         """
         if leader not in self._figures or self._cut_off(self._sick, leader):
             return False
@@ -79,7 +80,7 @@ class Forecast:
         return [name for name in self._figures if name != leader and is_cut_off(name)]
 
     def _latencies_ms(self, leader: NodeId, delay: Callable[[Level], int], link_ms_min: int = 0) -> Latencies:
-        """Omits the sick node, because its clients leave it."""
+        """Returns the latencies under `leader`. Omits the sick node, because its clients leave it."""
         links = {name: each.round_trips.get(leader) for name, each in self._figures.items()}
         links_ms = {name: max(delay(each), link_ms_min) if each else inf for name, each in links.items()}
         links_ms[leader] = 0

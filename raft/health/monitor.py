@@ -54,7 +54,7 @@ class _Peer:
     heard_ms: int = 0
     #: True if both directions worked at that time. After an outage, a last attempt to connect can still fail.
     is_linked: bool = False
-    #: The field of the last figures. It outlasts the connection.
+    #: A copy of `figures.doubted`, which is kept when the connection breaks.
     doubted: tuple[str, ...] = ()
     losses_ms: deque[int] = field(default_factory=lambda: deque(maxlen=LOSSES_MAX))
 
@@ -268,7 +268,7 @@ class Monitor:
             self._succession.leave(causes, figures, now_ms)
 
     def _without_those_of_the_load(self, found: list[Sickness], now_ms: int) -> list[Sickness]:
-        """Omits each new symptom of a leader that a former leader has lost together with its leadership."""
+        """Omits a leader's new symptom if the same symptom ended at a former leader after its transfer."""
         peers = [each for each in self._peers.values() if now_ms - each.heard_ms < FAILED_MS]
         doubted = set(self._succession.doubted(now_ms)).union(*(each.doubted for each in peers))
         leaders = {each.leader for each in self._replicas} - self._verdict.avoided

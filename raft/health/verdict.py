@@ -144,7 +144,8 @@ class Verdict:
             node, cause = episode.sickness.node, episode.sickness.cause
             if cause in FACTS or _is_spare(node, avoided, groups):
                 current.append(episode.sickness)
-                avoided |= {node} if cause != "wrong_clock" else set()
+                if cause != "wrong_clock":
+                    avoided.add(node)
         current.sort(key=lambda each: (each.node, -[*CAUSES].index(each.cause)))
         before, self.sick = self.sick, {each.node: each for each in current}
         self.avoided = frozenset(avoided)
@@ -154,8 +155,8 @@ class Verdict:
                 listener()
 
     def _rank(self, episode: _Episode) -> tuple[bool, bool, int, bool]:
-        """Orders the claims to the places of the minority. An unstable node is fast while it runs, so it comes last.
-        Otherwise the latest symptom wins, because a node that has recovered delays nobody."""
+        """Sort key that decides which nodes are sick if too many have a symptom. An unstable node comes last, because
+        it is fast while it runs. A newer symptom comes first, because a recovered node causes no delay."""
         node, cause = episode.sickness.node, episode.sickness.cause
         return cause not in FACTS, cause == "unstable_connection", -episode.seen_ms, node not in self.avoided
 

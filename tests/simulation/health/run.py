@@ -134,7 +134,8 @@ def harms(plan: Plan, acting: Run, idle: Run) -> Iterator[tuple[str, str]]:
     hung = {each.nodes[0] for each in plan.conditions if each.kind == "hung disk"}
     shares = {node: (acting.failed_share(node), idle.failed_share(node)) for node in plan.nodes if node not in hung}
     for node, (share, idle_share) in shares.items():
-        if share > (idle_share and idle_share + MORE_FAILURES_MAX):
+        share_max = idle_share + MORE_FAILURES_MAX if idle_share else 0
+        if share > share_max:
             yield node, f"{node} fails {share:.0%} of its requests, and {idle_share:.0%} without verdicts"
     healthy = {node for node in shares if max(shares[node]) < HEALTHY_FAILURES_MAX} - (plan.suspects & acting.sick)
     if _is_overloaded(plan, idle) and _is_overloaded(plan, acting):
