@@ -136,6 +136,7 @@ test: $(TEST)  ## run the main tests (two minutes on two processors)
 
 lint: $(DEV)  ## check the style and the types
 	$(BIN)/ruff check .
+	$(BIN)/ruff format --check --quiet .
 	$(BIN)/mypy mufakat_server docker/monitoring release clients/python/mufakat clients/python/mufakat_cli \
 		clients/python/examples/jobs bench
 

@@ -137,16 +137,14 @@ def _run(world: World, process: Process, work: Coroutine[Any, Any, None]) -> Non
 
 
 def count_writes() -> dict[str, float]:
-    """Returns the calls on all three nodes, without HTTP, for a single write and for each further write in a batch.
-    """
+    """Returns the calls on all three nodes, without HTTP, for one write and for each further write in a batch."""
     one, further = _count_batches("lock", lambda number, _: Acquire(f"key-{number}", "bench"))
     _, of_cache = _count_batches("cache", lambda number, node: Put(f"key-{number % CACHE_KEYS}", b"1", node))
     return {ONE_WRITE: one, FURTHER_WRITE: further, FURTHER_CACHE_WRITE: of_cache}
 
 
 def _count_batches(group: str, command: Callable[[int, str], Any]) -> tuple[float, float]:
-    """Returns the calls for one command and for each further command in a batch. `command` takes (number, node id).
-    """
+    """Returns the calls for one command and each further command in a batch. `command` takes (number, node id)."""
     with mufakat_world(seed=1, groups=(group,)) as world:
         world.sleep(SETTLED_SECONDS)
         node = world.leader(group)
@@ -260,8 +258,7 @@ def count_redis_commands() -> dict[str, float]:
 
 
 def count_job() -> dict[str, float]:
-    """Returns the calls to add and process one job, by replaying BullMQ's commands. Each command has its own commit.
-    """
+    """Returns the calls to add and process one job with BullMQ's commands. Each command has its own commit."""
     try:
         recorded = iter(bullmq.record(SAMPLES))
     except Missing as error:
@@ -287,9 +284,12 @@ def count_in(checkout: Path) -> dict[str, float]:
     """Counts in a subprocess, with the copy of this module that `checkout` has."""
     done = subprocess.run(
         [str(programs(checkout) / "python"), "-m", "bench.calls", "--inside"],
-        cwd=checkout, env={**os.environ, "PYTHONPATH": code_path(checkout)}, check=True, stdout=subprocess.PIPE,
+        cwd=checkout,
+        env={**os.environ, "PYTHONPATH": code_path(checkout)},
+        check=True,
+        stdout=subprocess.PIPE,
         text=True,
-    )  # fmt: skip
+    )
     found: dict[str, float] = json.loads(done.stdout.splitlines()[-1])
     return found
 

@@ -1,6 +1,6 @@
 """Measures how Redis clients of different nodes affect each other: on one hot key, and beside a long script.
 
-    python -m bench.one_writer [--rounds 5] [--keys 100000]      (`make bench-writer`)
+python -m bench.one_writer [--rounds 5] [--keys 100000]      (`make bench-writer`)
 """
 
 import argparse

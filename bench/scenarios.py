@@ -88,9 +88,11 @@ STREAM_CASES = (
 PEER_CASES = (*STREAM_CASES, _native(REDIS_FEW_WRITES, 64))
 #: Loads that all systems can sustain. The users only limit the operations that are in progress.
 FIXED_RATES = [
-    _native(WRITE, 256, rate=1_000), _native(LOCK_CYCLE, 256, rate=500), _native(SEND, 256, rate=1_000),
+    _native(WRITE, 256, rate=1_000),
+    _native(LOCK_CYCLE, 256, rate=500),
+    _native(SEND, 256, rate=1_000),
     _native(QUEUE_CYCLE, 256, rate=200),
-]  # fmt: skip
+]
 #: With these values, a long run writes enough for a snapshot.
 SUSTAINED = [_native(WRITE, 256, value_bytes=4_000), _native(QUEUE_CYCLE, 256, value_bytes=4_000)]
 

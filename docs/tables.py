@@ -45,9 +45,12 @@ from mufakat_server.services.protocols.redis.table import COMMANDS
 FOLDER = Path(__file__).resolve().parent
 #: Pages that contain generated tables.
 PAGES = (
-    "reference/http-api.md", "reference/limits.md", "reference/settings.md", "reference/redis-commands.md",
+    "reference/http-api.md",
+    "reference/limits.md",
+    "reference/settings.md",
+    "reference/redis-commands.md",
     "internals/coherence.md",
-)  # fmt: skip
+)
 
 #: Fields that any response may have. The page describes them once, so the tables omit them.
 _OF_EVERY_ANSWER = frozenset({"ok", "replayed", "detail", "reason"})

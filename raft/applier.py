@@ -34,9 +34,7 @@ class Applier:
         #: Sums of that cost: `turn_work` in the current iteration of the Raft loop, `work` since the node started.
         self.turn_work = self.work = 0
 
-    def apply(
-        self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()
-    ) -> list[AppliedEntry]:
+    def apply(self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()) -> list[AppliedEntry]:
         """Pops and applies entries until `turn_work` reaches `work_max`. Returns the results of the entries whose
         index is in `asked`."""
         machine, listeners = self._machine, self._listeners

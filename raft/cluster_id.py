@@ -31,9 +31,7 @@ class ClusterId:
         keep: saves the id durably in the data directory. Runs in a thread and may raise OSError.
     """
 
-    def __init__(
-        self, id: str = "", *, is_kept: bool = False, keep: Callable[[str], None] = lambda id: None
-    ) -> None:
+    def __init__(self, id: str = "", *, is_kept: bool = False, keep: Callable[[str], None] = lambda id: None) -> None:
         #: Empty while the id is unknown. Only `maybe_learn` changes it.
         self.id = id
         self._is_kept = is_kept

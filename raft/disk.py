@@ -89,9 +89,9 @@ class DiskQueue:
         threads: Threads = SYSTEM_THREADS,
     ) -> None:
         """Args:
-            on_fatal: called once, with the error. The node must stop.
-            on_full: called with True when the disk is full, and with False when a write succeeds again.
-            on_batch: called after each batch with the duration of the write and sync, in seconds.
+        on_fatal: called once, with the error. The node must stop.
+        on_full: called with True when the disk is full, and with False when a write succeeds again.
+        on_batch: called after each batch with the duration of the write and sync, in seconds.
         """
         self._storage = storage
         #: Creates threads, queues and events. Simulations replace it.
@@ -154,9 +154,13 @@ class DiskQueue:
         self._log_queue.put(_Write(persist, on_durable))
 
     async def save_snapshot(
-        self, meta: SnapshotMeta, chunks: Iterable[bytes], manifest: Manifest = (), *,
+        self,
+        meta: SnapshotMeta,
+        chunks: Iterable[bytes],
+        manifest: Manifest = (),
+        *,
         compact_index: Index | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Saves a local snapshot. Then, after all earlier log writes, records that the log starts at the snapshot.
 
         Deletes the log files whose entries are all at or below `compact_index` (default: the snapshot's index). Pass

@@ -47,9 +47,7 @@ def given_life(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_
     return f"{_GIVEN}{wall_us():014x}-{random.randbytes(6).hex()}"
 
 
-def restored_life(
-    checksum: int, *, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM
-) -> str:
+def restored_life(checksum: int, *, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
     """Returns a new, unique identity for a group that is restored from the backup with this checksum."""
     return f"{_RESTORED}{wall_us():014x}-{random.randbytes(2).hex()}{checksum:08x}"
 

@@ -164,9 +164,13 @@ class RaftNode(Driver[StateMachineT]):
         size = len(command)
         if size > SMALL_BYTES_MAX and not skip_large_wait:
             propose_now = partial(
-                self.propose, command, is_cleanup=is_cleanup, on_undelivered=on_undelivered, deadline_ms=deadline_ms,
+                self.propose,
+                command,
+                is_cleanup=is_cleanup,
+                on_undelivered=on_undelivered,
+                deadline_ms=deadline_ms,
                 skip_large_wait=True,
-            )  # fmt: skip
+            )
             return self._large_commands.submit(size, propose_now, self.deadlines.admission(deadline_ms))
         longer = self.deadlines.extension(deadline_ms) if deadline_ms else None
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()

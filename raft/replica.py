@@ -136,9 +136,14 @@ class RaftReplica(Protocol[StateMachineT]):
     # Writing
 
     def propose(
-        self, command: bytes, *, is_cleanup: bool = False, on_undelivered: Callable[[Any], None] | None = None,
-        shares: bool = False, deadline_ms: int = 0,
-    ) -> Coroutine[Any, Any, Any]:  # fmt: skip
+        self,
+        command: bytes,
+        *,
+        is_cleanup: bool = False,
+        on_undelivered: Callable[[Any], None] | None = None,
+        shares: bool = False,
+        deadline_ms: int = 0,
+    ) -> Coroutine[Any, Any, Any]:
         """Proposes `command`. Returns a coroutine that yields the result after this node has applied the command.
 
         Commands are queued in call order, except that others may overtake a large command

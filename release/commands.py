@@ -74,9 +74,16 @@ def _started(
     try:
         # The new session keeps Ctrl-C away from programs that clean up, and gives `_stop` a process group.
         process = subprocess.Popen(
-            command, cwd=cwd, env=inherited | environ, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-            text=True, errors="replace", start_new_session=True,
-        )  # fmt: skip
+            command,
+            cwd=cwd,
+            env=inherited | environ,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            text=True,
+            errors="replace",
+            start_new_session=True,
+        )
     except OSError as error:
         raise ReleaseError(f"`{command[0]}` cannot be run: {error.strerror}.") from error
     with process:

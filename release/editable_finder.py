@@ -10,9 +10,12 @@ from importlib.machinery import ModuleSpec, PathFinder
 
 #: The folder of each package in the clone. `services.world` is listed in case an application has its own `services`.
 FOLDERS = {
-    "mufakat_server": "", "services": "", "services.world": "/services", "mufakat": "/clients/python",
+    "mufakat_server": "",
+    "services": "",
+    "services.world": "/services",
+    "mufakat": "/clients/python",
     "mufakat_cli": "/clients/python",
-}  # fmt: skip
+}
 
 
 class CloneFinder:

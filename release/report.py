@@ -51,7 +51,7 @@ def summary(plan: Plan, commit: str, checked: Mapping[str, str], passed: Mapping
         result = (
             f"Test suites:\n\n{table(list(passed.items()))}\n\n"
             f"Released {plan.version}: commit {commit[:9]} on {plan.branch}, tag {plan.tag}.\n"
-            "Nothing was uploaded. \"Releasing\" in .github/CONTRIBUTING.md has the next steps."
+            'Nothing was uploaded. "Releasing" in .github/CONTRIBUTING.md has the next steps.'
         )
     return f"\nTested artifacts in {plan.output}:\n\n{table(rows)}\n\n{result}"
 

@@ -487,9 +487,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
     )
 
 
-async def _listen_to_peers(
-    app: web.Application, nodes: Mapping[str, Node], peers: Peers
-) -> ListenerRunner:
+async def _listen_to_peers(app: web.Application, nodes: Mapping[str, Node], peers: Peers) -> ListenerRunner:
     """Opens the peer port and returns its runner. A node without a cluster secret has no peers and opens no port."""
     settings = app[CONTEXT].settings
     quotas = app[QUOTAS]

@@ -59,8 +59,11 @@ NONDETERMINISTIC = {
 NO_SOURCE = {"random", "random.Random", "queue", "queue.Empty", "queue.Full"}
 #: Tools that run outside a node.
 NO_PART_OF_A_NODE = (
-    "services.tools", "services.cli", "services.simulation.stdlib_patches", "services.simulation.cluster",
-)  # fmt: skip
+    "services.tools",
+    "services.cli",
+    "services.simulation.stdlib_patches",
+    "services.simulation.cluster",
+)
 
 
 @cache
@@ -370,8 +373,10 @@ def test_a_node_has_no_unseeded_random_generator():
 SHORT_IMPORT = re.compile(r"^\s*(from|import) (raft|common|services)\b[\w.]*( import |$)", re.MULTILINE)
 #: These files contain programs that use released names, or that have their own packages with these names.
 MAY_USE_SHORT_IMPORTS = (
-    "tests/released/programs/", "tests/released/data/histories.py", "tests/packaging/test_installed.py",
-)  # fmt: skip
+    "tests/released/programs/",
+    "tests/released/data/histories.py",
+    "tests/packaging/test_installed.py",
+)
 
 
 def test_server_modules_are_imported_by_their_full_name():
@@ -436,13 +441,14 @@ def test_services_use_only_the_interface_of_a_replica():
     wrong = [
         f"{module}:{node.lineno}"
         for module, node in walk(USERS_OF_REPLICAS)
-        if isinstance(node, ast.Attribute) and (
+        if isinstance(node, ast.Attribute)
+        and (
             node.attr in parts
             or (node.attr in hidden and replica.search(ast.unparse(node.value)))
             or (node.attr == "admins" and not within(module, *OPERATORS))
             or (node.attr == "_node" and ast.unparse(node.value) != "self")
         )
-    ]  # fmt: skip
+    ]
 
     assert parts <= hidden
     assert wrong == []

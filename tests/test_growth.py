@@ -1,5 +1,4 @@
-"""Tests that the cost of a request does not grow with the amount of data. It counts Python calls in the simulation.
-"""
+"""Tests that the cost of a request does not grow with the amount of data. It counts Python calls in a simulation."""
 
 import asyncio
 from collections.abc import Callable

@@ -13,9 +13,12 @@ from bench.backlog.figures import Figures
 from bench.program import run_program
 
 PARTS = {
-    "table": table.measure, "large": large.measure, "cycle": rates.measure, "cache": cache.measure,
+    "table": table.measure,
+    "large": large.measure,
+    "cycle": rates.measure,
+    "cache": cache.measure,
     "drained": drained.measure,
-}  # fmt: skip
+}
 
 
 def main() -> int:

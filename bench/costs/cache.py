@@ -1,6 +1,6 @@
 """Measures how long a frozen node delays the writes of a cache line that it holds.
 
-    python -m bench.costs.cache            (`make bench-cache`)
+python -m bench.costs.cache            (`make bench-cache`)
 """
 
 import signal

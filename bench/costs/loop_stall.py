@@ -177,14 +177,19 @@ async def engaged_owners_wait(world: World) -> Rounds:
         await let_wait(first, CROWD)
         for number in range(20):
             await first.answer("lock.acquire", key=f"own-{number}", client_id=f"engaged-{number}", ttl=600)
-        await first.ask("lock.acquire", [
-            {"key": f"own-{number}", "client_id": f"other-{number}", "ttl": 600, "wait": 300} for number in range(20)
-        ])  # fmt: skip
+        await first.ask(
+            "lock.acquire",
+            [
+                {"key": f"own-{number}", "client_id": f"other-{number}", "ttl": 600, "wait": 300}
+                for number in range(20)
+            ],
+        )
         await asyncio.sleep(1)
         with Rounds() as rounds:
-            await first.ask("lock.acquire", [
-                {"key": "key", "client_id": f"engaged-{number}", "ttl": 600, "wait": 300} for number in range(20)
-            ])  # fmt: skip
+            await first.ask(
+                "lock.acquire",
+                [{"key": "key", "client_id": f"engaged-{number}", "ttl": 600, "wait": 300} for number in range(20)],
+            )
             await asyncio.sleep(1)
         return rounds
 

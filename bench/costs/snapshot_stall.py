@@ -47,9 +47,13 @@ def open_replica(directory: Path) -> RaftNode:
         raise error
 
     config = NodeConfig(
-        group="queue", core=CoreConfig(id="node1"), voters=("node1",),
-        snapshot_entries=NEVER, snapshot_bytes=NEVER, snapshot_work=NEVER,
-    )  # fmt: skip
+        group="queue",
+        core=CoreConfig(id="node1"),
+        voters=("node1",),
+        snapshot_entries=NEVER,
+        snapshot_bytes=NEVER,
+        snapshot_work=NEVER,
+    )
     node = RaftNode(
         config,
         machine=ReplicatedMachine(QueueMachine),
@@ -57,7 +61,9 @@ def open_replica(directory: Path) -> RaftNode:
         disk=DiskQueue(storage, on_fatal=on_fatal, on_full=lambda full: node.disk_full(full), on_batch=float),
         recovered=recovered,
         transport=SimpleNamespace(
-            send=lambda message: False, flush=lambda: None, is_connected=lambda peer: False,
+            send=lambda message: False,
+            flush=lambda: None,
+            is_connected=lambda peer: False,
             known_by=lambda peer: None,
         ),
         clock_ms=now_ms,

@@ -45,9 +45,14 @@ class SlowNetworks(Networks):
         self._end(self._cables)
         for number in range(len(self.names)):
             self._cables.append(
-                self._run("wirefilter", "-v", f"{self._socket(number)}:tap://far{number}",
-                          "-d", f"{milliseconds / PASSES:g}")
-            )  # fmt: skip
+                self._run(
+                    "wirefilter",
+                    "-v",
+                    f"{self._socket(number)}:tap://far{number}",
+                    "-d",
+                    f"{milliseconds / PASSES:g}",
+                )
+            )
 
     def _put_between(self, number: int, port: str) -> None:
         """Connects the node's port to one tap device and the bridge to another. The delay link will join the two
@@ -82,8 +87,10 @@ class SlowNetworks(Networks):
         """Starts a VDE program. Its standard input stays open, because the program exits at end of input."""
         return subprocess.Popen(
             ["ip", "netns", "exec", self.bridge, *command],
-            stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-        )  # fmt: skip
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
 
     def _end(self, processes: "list[subprocess.Popen[bytes]]") -> None:
         for process in processes:

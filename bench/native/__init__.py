@@ -58,13 +58,19 @@ def generate(
     """
     protocol = "redis" if case.work == REDIS_FEW_WRITES else case.system.split()[0].lower()
     options = {
-        "system": protocol, "work": case.work, "users": case.users, "bytes": case.value_bytes,
-        "rate": case.rate, "warm-up": f"{warm_up_seconds:f}s", "duration": f"{seconds:f}s",
-    }  # fmt: skip
+        "system": protocol,
+        "work": case.work,
+        "users": case.users,
+        "bytes": case.value_bytes,
+        "rate": case.rate,
+        "warm-up": f"{warm_up_seconds:f}s",
+        "duration": f"{seconds:f}s",
+    }
     command = [
-        str(program("native")), *(f"-{option}={value}" for option, value in options.items()),
+        str(program("native")),
+        *(f"-{option}={value}" for option, value in options.items()),
         *(f"{host}:{port}" for host, port in addresses),
-    ]  # fmt: skip
+    ]
     # The generator shares the processors with the servers, so it should spend little on garbage collection.
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "GOGC": "800"}) as process:
         try:

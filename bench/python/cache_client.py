@@ -62,9 +62,14 @@ def _timed(load: Load, seconds: float) -> tuple[float, float]:
 
 
 def _measure(
-    runner: asyncio.Runner, seconds: float, *, get: Callable[[], object], cached: Callable[[], object],
-    put: Callable[[], object], async_get: Callable[[], Awaitable[object]],
-) -> Figures:  # fmt: skip
+    runner: asyncio.Runner,
+    seconds: float,
+    *,
+    get: Callable[[], object],
+    cached: Callable[[], object],
+    put: Callable[[], object],
+    async_get: Callable[[], Awaitable[object]],
+) -> Figures:
     put()
     read = partial(_repeat, lambda: _check_hit(get()))
     with ThreadPoolExecutor(THREADS) as pool:
@@ -90,9 +95,13 @@ def measure_library(url: str, seconds: float) -> Figures:
 
         try:
             return _measure(
-                runner, seconds, get=partial(cache.get, "ours"), cached=partial(page, 1),
-                put=partial(cache.put, "ours", VALUE), async_get=partial(async_client.cache().get, "ours"),
-            )  # fmt: skip
+                runner,
+                seconds,
+                get=partial(cache.get, "ours"),
+                cached=partial(page, 1),
+                put=partial(cache.put, "ours", VALUE),
+                async_get=partial(async_client.cache().get, "ours"),
+            )
         finally:
             runner.run(async_client.close())
 
@@ -102,9 +111,13 @@ def measure_redis_py(url: str, seconds: float) -> Figures:
         get, async_client = partial(client.get, "theirs"), redis.asyncio.Redis.from_url(url, decode_responses=True)
         try:
             return _measure(
-                runner, seconds, get=get, cached=get, put=partial(client.set, "theirs", VALUE),
+                runner,
+                seconds,
+                get=get,
+                cached=get,
+                put=partial(client.set, "theirs", VALUE),
                 async_get=partial(async_client.get, "theirs"),
-            )  # fmt: skip
+            )
         finally:
             runner.run(async_client.aclose())
 

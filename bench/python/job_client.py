@@ -42,9 +42,12 @@ def _celery(url: str, name: str, handle: Callable[[str], None]) -> Iterator[Role
 
     app, is_rabbitmq = Celery("bench", broker=url), url.startswith("amqp:")
     app.conf.update(
-        task_default_queue=name, task_acks_late=True, task_reject_on_worker_lost=True, task_ignore_result=True,
+        task_default_queue=name,
+        task_acks_late=True,
+        task_reject_on_worker_lost=True,
+        task_ignore_result=True,
         worker_enable_remote_control=False,
-    )  # fmt: skip
+    )
     if is_rabbitmq:
         # Celery detects the quorum queue, and then sets its prefetch limit per consumer, as these queues require.
         app.conf.update(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})

@@ -112,5 +112,7 @@ def _peers(results: Results) -> Figure:
 
 #: File name -> the function that draws the chart.
 CHARTS: Mapping[str, Callable[[Results], Figure]] = {
-    "peers.png": _peers, "scaling.png": _scaling, "users.png": _users,
-}  # fmt: skip
+    "peers.png": _peers,
+    "scaling.png": _scaling,
+    "users.png": _users,
+}

@@ -35,9 +35,13 @@ def ratio_table(section: Section, cases: Iterable[Case] = PEER_CASES) -> str:
     def row(case: Case) -> list[str]:
         peer, found = of_peer(case), ratio(section, case)
         return [
-            case.work, str(case.users), peer.system, rates(section.runs_of(case)), rates(section.runs_of(peer)),
+            case.work,
+            str(case.users),
+            peer.system,
+            rates(section.runs_of(case)),
+            rates(section.runs_of(peer)),
             "-" if found is None else f"{found:.2f}",
-        ]  # fmt: skip
+        ]
 
     return table(["operation", "users", "peer", OURS, "the peer", "ratio"], map(row, cases))
 

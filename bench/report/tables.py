@@ -1,7 +1,7 @@
 """Generates the measured blocks of the pages. Only the text between two markers is replaced:
 
-    <!-- measured: peers -->
-    <!-- end of peers -->
+<!-- measured: peers -->
+<!-- end of peers -->
 """
 
 import re

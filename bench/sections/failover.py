@@ -14,8 +14,10 @@ from mufakat_server.common.system.runtime import run
 
 _SIGNALS = {"killed": signal.SIGKILL, "frozen": signal.SIGSTOP}
 _CLUSTERS: dict[str, Callable[[], AbstractContextManager[Cluster]]] = {
-    f"{OURS} queue": partial(mufakat, kind=QueueCluster), f"{OURS} cache": mufakat, ETCD: etcd,
-}  # fmt: skip
+    f"{OURS} queue": partial(mufakat, kind=QueueCluster),
+    f"{OURS} cache": mufakat,
+    ETCD: etcd,
+}
 
 
 def measure(section: Section) -> None:

@@ -45,10 +45,15 @@ class Etcd:
             for port in ports:
                 client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
                 options = {
-                    "name": f"s{port}", "data-dir": folder / str(port), "initial-cluster": members,
-                    "listen-client-urls": client, "advertise-client-urls": client,
-                    "listen-peer-urls": peer, "initial-advertise-peer-urls": advertised[port], "log-level": "error",
-                }  # fmt: skip
+                    "name": f"s{port}",
+                    "data-dir": folder / str(port),
+                    "initial-cluster": members,
+                    "listen-client-urls": client,
+                    "advertise-client-urls": client,
+                    "listen-peer-urls": peer,
+                    "initial-advertise-peer-urls": advertised[port],
+                    "log-level": "error",
+                }
                 command = (program("etcd"), *(f"--{option}={value}" for option, value in options.items()))
                 stack.enter_context(running(command, folder / f"{port}.log"))
             addresses = [("127.0.0.1", port) for port in ports]

@@ -144,8 +144,7 @@ def _groups_at(address: Address) -> Any:
 
 
 def _is_raised(address: Address) -> bool:
-    """Returns True if every group uses the newest log version of its release. This happens shortly after readiness.
-    """
+    """Returns True if every group uses the newest log version of its release. This happens soon after readiness."""
     return all(each.get("version") == each.get("known") for each in _groups_at(address).values())
 
 

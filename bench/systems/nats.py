@@ -37,10 +37,12 @@ class Nats:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nats-")))
             for port in ports:
                 config = {
-                    "server_name": f"s{port}", "listen": f"127.0.0.1:{port}", "http": f"127.0.0.1:{port + _MONITOR}",
+                    "server_name": f"s{port}",
+                    "listen": f"127.0.0.1:{port}",
+                    "http": f"127.0.0.1:{port + _MONITOR}",
                     "jetstream": {"store_dir": str(folder / str(port)), "sync_interval": "always"},
                     "cluster": {"name": "bench", "listen": f"127.0.0.1:{port + _ROUTE}", "routes": routes},
-                }  # fmt: skip
+                }
                 file = folder / f"{port}.conf"
                 file.write_text(json.dumps(config, indent=2))
                 stack.enter_context(running((program("nats-server"), "--config", file), folder / f"{port}.log"))

@@ -49,9 +49,14 @@ def running(command: Sequence[str | Path], log: Path, environ: Mapping[str, str]
     """
     with log.open("ab") as output:
         process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environ, cwd=log.parent,
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            env=environ,
+            cwd=log.parent,
             process_group=0,
-        )  # fmt: skip
+        )
     try:
         yield
     finally:

@@ -121,8 +121,9 @@ class RabbitMQ:
             for port in ports:
                 own = {
                     "RABBITMQ_NODENAME": f"rabbit{port}@localhost",
-                    "RABBITMQ_NODE_PORT": str(port), "RABBITMQ_DIST_PORT": str(port + 1),
-                }  # fmt: skip
+                    "RABBITMQ_NODE_PORT": str(port),
+                    "RABBITMQ_DIST_PORT": str(port + 1),
+                }
                 stack.enter_context(running((programs / "rabbitmq-server",), home / f"{port}.log", environ | own))
             addresses = [("127.0.0.1", port) for port in ports]
             wait_until(lambda: all(do(greet(), address, answer_length) for address in addresses), "RabbitMQ")

@@ -84,9 +84,14 @@ class Redis:
             for port in range(first_port, first_port + 1 + replicas):
                 (folder / str(port)).mkdir()
                 options = {
-                    "bind": "127.0.0.1", "port": port, "dir": folder / str(port), "save": "",
-                    "appendonly": "yes", "appendfsync": "always", "repl-diskless-sync-delay": 0,
-                }  # fmt: skip
+                    "bind": "127.0.0.1",
+                    "port": port,
+                    "dir": folder / str(port),
+                    "save": "",
+                    "appendonly": "yes",
+                    "appendfsync": "always",
+                    "repl-diskless-sync-delay": 0,
+                }
                 words = [str(word) for name, value in options.items() for word in (f"--{name}", value)]
                 if port != first_port:
                     words += ["--replicaof", "127.0.0.1", str(first_port)]

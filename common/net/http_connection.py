@@ -76,9 +76,13 @@ class HttpConnection(RequestHandler):
     )  # fmt: skip
 
     def __init__(
-        self, server: web.Server, limits: Limits, count_refused: Callable[[str], None], find: Find | None,
+        self,
+        server: web.Server,
+        limits: Limits,
+        count_refused: Callable[[str], None],
+        find: Find | None,
         **options: Any,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(server, **options)
         # Lower this handler's limit of queued requests by one, or aiohttp's parser could stay paused forever. The
         # parser pauses when its own count reaches the limit. The handler resumes it only if the handler's count has

@@ -53,9 +53,14 @@ class ListenerRunner(web.AppRunner):
     """
 
     def __init__(
-        self, app: web.Application, limits: Limits, *, count_refused: Callable[[str], None] = lambda _: None,
-        find: Find | None = None, **options: Any,
-    ) -> None:  # fmt: skip
+        self,
+        app: web.Application,
+        limits: Limits,
+        *,
+        count_refused: Callable[[str], None] = lambda _: None,
+        find: Find | None = None,
+        **options: Any,
+    ) -> None:
         super().__init__(app, access_log=None, auto_decompress=False, **options)
         self._limits = limits
         self._count_refused = count_refused
@@ -126,9 +131,12 @@ class Listener(web.Server):
             return
         self.count_refused("too_many_connections")
         log.warning(
-            "connections are rejected", "all" if is_full else "address", open=len(self._open), address=address,
+            "connections are rejected",
+            "all" if is_full else "address",
+            open=len(self._open),
+            address=address,
             why="the node's limit is reached" if is_full else "the limit per address is reached",
-        )  # fmt: skip
+        )
         if len(self._spare) >= limits.spare_connections:
             oldest = next(iter(self._spare), handler)
             self._spare.pop(oldest, None)

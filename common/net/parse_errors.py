@@ -109,7 +109,7 @@ def _not_json(message: str, text: bytes) -> str:
     if at == 0 and (encoding := _encoding(text)):
         return encoding
     if at == 0 and _FORM.match(text):
-        return "it looks like a form; send an object such as {\"key\": \"a\"}"
+        return 'it looks like a form; send an object such as {"key": "a"}'
     return f"{match['what']} at byte {at}{_advice(match['what'], text, at)}"
 
 

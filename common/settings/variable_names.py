@@ -58,9 +58,7 @@ HINT_SIMILARITY_MIN = 0.84
 
 def _is_for_commands(variable: str) -> bool:
     """Returns whether the variable is meant for the CLI or the Compose files instead of a node."""
-    return variable in COMMAND_VARIABLES or variable.startswith(
-        (PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX)
-    )
+    return variable in COMMAND_VARIABLES or variable.startswith((PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX))
 
 
 def check_names(variables: Iterable[str], settings: Iterable[Setting]) -> None:

@@ -32,10 +32,15 @@ class ItemHistory:
     """
 
     def __init__(
-        self, gauges: tuple[str, ...], counters: tuple[str, ...], read: Callable[[str], Sequence[float]], *,
-        is_current: Callable[[], bool], selected: Callable[[], Iterable[str]] = tuple,
+        self,
+        gauges: tuple[str, ...],
+        counters: tuple[str, ...],
+        read: Callable[[str], Sequence[float]],
+        *,
+        is_current: Callable[[], bool],
+        selected: Callable[[], Iterable[str]] = tuple,
         on_requested: Callable[[Iterable[str]], None] = lambda names: None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._gauges, self._counters = gauges, counters
         self._read = read
         self._is_current = is_current

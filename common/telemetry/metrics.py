@@ -120,9 +120,7 @@ class Metrics:
     mufakat_request_seconds = HistogramFamily("Time to respond to a request of any protocol", "operation")
     http_request_seconds = HistogramFamily("Time to respond to an HTTP request", "route", "method", "status")
     http_connections = GaugeFamily("Open connections", "listener")
-    http_refused_total = CounterFamily(
-        "Connections and requests that a listener rejected", "listener", "reason"
-    )
+    http_refused_total = CounterFamily("Connections and requests that a listener rejected", "listener", "reason")
     mufakat_certificate_expires_timestamp_seconds = GaugeFamily(
         "Expiry of this node's certificate or of its CA, whichever is first, in Unix seconds", "listener"
     )
@@ -132,9 +130,7 @@ class Metrics:
     mufakat_stalls_total = CounterFamily("Pauses of the event loop that delayed Raft by over 200 ms")
     mufakat_limit = GaugeFamily("Limit of a group, or of this node in the group", "group", "limit")
     mufakat_limit_used = GaugeFamily("Current usage of a limit", "group", "limit")
-    mufakat_withdrawals_waiting = GaugeFamily(
-        "Pending cancellations for clients that have disconnected", "group"
-    )
+    mufakat_withdrawals_waiting = GaugeFamily("Pending cancellations for clients that have disconnected", "group")
     mufakat_idempotency_bytes = GaugeFamily("Bytes of stored responses, including overhead", "group")
     mufakat_idempotency_keys = GaugeFamily("Idempotency keys with a stored response", "group")
     mufakat_idempotency_forgotten_early_total = CounterFamily(

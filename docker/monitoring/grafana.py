@@ -60,16 +60,31 @@ def variables() -> list[dict[str, Any]]:
     def labels(name: str, known: str, **more: Any) -> dict[str, Any]:
         query = f"label_values(up{{{known}}}, {name})"
         asked = {"query": query, "refId": name}
-        return {"type": "query", "name": name, "datasource": SOURCE, "query": asked, "definition": query,
-                "refresh": 2, "sort": 1, **more}  # fmt: skip
+        return {
+            "type": "query",
+            "name": name,
+            "datasource": SOURCE,
+            "query": asked,
+            "definition": query,
+            "refresh": 2,
+            "sort": 1,
+            **more,
+        }
 
     everything = {"selected": True, "text": ["All"], "value": ["$__all"]}
     return [
         {"type": "datasource", "name": "datasource", "label": "Data source", "query": "prometheus"},
         labels("cluster", 'job="mufakat"', label="Cluster"),
-        labels("instance", 'job="mufakat", cluster="$cluster"', label="Node", multi=True,
-               includeAll=True, allValue=".*", current=everything),
-    ]  # fmt: skip
+        labels(
+            "instance",
+            'job="mufakat", cluster="$cluster"',
+            label="Node",
+            multi=True,
+            includeAll=True,
+            allValue=".*",
+            current=everything,
+        ),
+    ]
 
 
 def leaders() -> dict[str, Any]:

@@ -115,9 +115,11 @@ def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subproces
         )
     address = f"{HOST}:{port}"
     command = (
-        program, f"--config.file={folder / 'prometheus.yml'}", f"--storage.tsdb.path={folder / 'data'}",
+        program,
+        f"--config.file={folder / 'prometheus.yml'}",
+        f"--storage.tsdb.path={folder / 'data'}",
         f"--web.listen-address={address}",
-    )  # fmt: skip
+    )
     with open(folder / "prometheus.log", "wb") as log:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     try:

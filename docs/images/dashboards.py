@@ -1,6 +1,6 @@
 """Draws four panels of the overview dashboard from Prometheus data, while a leader is killed and restarted.
 
-    python -m docs.images.dashboards   (`make screenshots`)
+python -m docs.images.dashboards   (`make screenshots`)
 """
 
 import tempfile

@@ -147,9 +147,12 @@ def fill(site: Cluster) -> None:
     for number in range(40, 46):
         acquire(f"invoice:{number}", f"worker-{number % 3}", ttl=60 + number)
     for key, owner in (
-        ("nightly-report", "cron@host-b"), ("nightly-report", "cron@host-c"), ("schema-migration", "cron@host-a"),
-        ("config", "deploy-17"), ("schema-migration", "deploy-18"),
-    ):  # fmt: skip
+        ("nightly-report", "cron@host-b"),
+        ("nightly-report", "cron@host-c"),
+        ("schema-migration", "cron@host-a"),
+        ("config", "deploy-17"),
+        ("schema-migration", "deploy-18"),
+    ):
         wait(key, owner)
     # This request would cause a deadlock and is rejected.
     acquire("nightly-report", "deploy-17", wait=5)

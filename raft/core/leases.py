@@ -109,9 +109,7 @@ def on_ack(raft: Server, node: NodeId, reply: int) -> None:
     agreed = raft.configurations.at(commit_index)
     if node not in agreed.voters and node not in agreed.learners:
         return
-    needed_index = max(
-        raft.opening_index, raft.leases.needed_index(node), raft.configurations.index_at(commit_index)
-    )
+    needed_index = max(raft.opening_index, raft.leases.needed_index(node), raft.configurations.index_at(commit_index))
     if raft.progress[node].applied_index < needed_index:
         return
     # Add 1 ms, because the clock is rounded down and the reply may have arrived up to 1 ms after `now_ms`.

@@ -116,9 +116,7 @@ class RaftLog:
         """Returns True if a log with this last entry is at least as up-to-date as this log (paper 5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
-    def slice(
-        self, start: Index, *, entries_max: int, bytes_max: int, end: Index | None = None
-    ) -> list[Entry]:
+    def slice(self, start: Index, *, entries_max: int, bytes_max: int, end: Index | None = None) -> list[Entry]:
         """Returns the entries from `start` to `end` inclusive, within both limits. The first entry is returned even
         if it exceeds `bytes_max`."""
         low = start - self.compacted_index - 1

@@ -72,9 +72,7 @@ def _answer(raft: Server, asker: NodeId, context: int, index: Index) -> None:
         if index and progress is not None:
             # The follower can read only after it has applied the entry at `index`, so tell it of the commit soon.
             progress.want_commit(index, raft.now_ms)
-        raft.send(
-            ReadIndexReply(sender=raft.id, to=asker, term=raft.state.term, sequence=context, index=index)
-        )
+        raft.send(ReadIndexReply(sender=raft.id, to=asker, term=raft.state.term, sequence=context, index=index))
 
 
 def maybe_start_round(raft: Server) -> bool:

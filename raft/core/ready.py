@@ -7,7 +7,6 @@
 4. `committed` is applied immediately, in order.
 """
 
-
 from msgspec import Struct
 
 from .messages import Message

@@ -85,17 +85,13 @@ def maybe_send_entries(raft: Server, peer: NodeId, progress: Progress, extra_mes
     entries: tuple[Entry, ...] = ()
     if progress.next_index <= log.last_index and not progress.probes_without_entries:
         entries = tuple(
-            log.slice(
-                progress.next_index, entries_max=config.append_entries_max, bytes_max=config.append_bytes_max
-            )
+            log.slice(progress.next_index, entries_max=config.append_entries_max, bytes_max=config.append_bytes_max)
         )
     _send(raft, peer, progress, previous, previous_term, entries)
     return bool(entries)
 
 
-def _send(
-    raft: Server, peer: NodeId, progress: Progress, index: int, term: int, entries: tuple[Entry, ...]
-) -> None:
+def _send(raft: Server, peer: NodeId, progress: Progress, index: int, term: int, entries: tuple[Entry, ...]) -> None:
     sequence = raft.next_sequence()
     progress.on_sent(sequence, raft.now_ms)
     if entries or (progress.state is ProgressState.PROBE and index == progress.next_index - 1):
@@ -142,9 +138,7 @@ def _send_snapshot(raft: Server, peer: NodeId, progress: Progress) -> None:
         progress.advanced_ms = raft.now_ms
     sequence = raft.next_sequence()
     progress.on_sent(sequence, raft.now_ms)
-    raft.send(
-        InstallSnapshot(sender=raft.id, to=peer, term=raft.state.term, sequence=sequence, snapshot=snapshot)
-    )
+    raft.send(InstallSnapshot(sender=raft.id, to=peer, term=raft.state.term, sequence=sequence, snapshot=snapshot))
 
 
 def on_append_entries(raft: Server, message: AppendEntries) -> None:

@@ -99,11 +99,7 @@ def is_wanted(raft: Server, message: InstallSnapshot) -> bool:
     """Leader: returns True if the peer still needs the snapshot of this message. Returns False if the peer has
     caught up in another way or was removed, or if this node is no longer the leader of that term."""
     progress = raft.progress.get(message.to)
-    return (
-        message.term == raft.state.term
-        and progress is not None
-        and progress.state is ProgressState.SNAPSHOT
-    )
+    return message.term == raft.state.term and progress is not None and progress.state is ProgressState.SNAPSHOT
 
 
 def on_advanced(raft: Server, peer: str, fraction: float) -> None:

@@ -75,9 +75,15 @@ class Monitor:
     """
 
     def __init__(
-        self, links: Peers, verdict: Verdict, clock: WallClock, *, margin_ms: int, transfers: bool,
+        self,
+        links: Peers,
+        verdict: Verdict,
+        clock: WallClock,
+        *,
+        margin_ms: int,
+        transfers: bool,
         processor: Processor,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._links, self._verdict, self._clock = links, verdict, clock
         self._margin_ms, self._transfers, self._processor = margin_ms, transfers, processor
         self._id = links.identity.node

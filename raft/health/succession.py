@@ -1,8 +1,8 @@
 """Moves the leadership away from this node while it is sick, and treats each transfer as an experiment.
 
-    the symptom stays with this node    the verdict was right
-    the symptom ends                    the load may have caused it, so this node reports the cause as `doubted`
-    a member is worse off than before   this node reports a `correction`: another successor, or else itself
+the symptom stays with this node    the verdict was right
+the symptom ends                    the load may have caused it, so this node reports the cause as `doubted`
+a member is worse off than before   this node reports a `correction`: another successor, or else itself
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -36,9 +36,16 @@ class PayloadCopy:
     """The missing payloads of one received snapshot."""
 
     def __init__(
-        self, node: NodeView, files: Payloads, reader: PayloadReader, start: StartTask, snapshot_id: str,
-        meta: SnapshotMeta, manifest: Manifest, lacking: Lacking,
-    ) -> None:  # fmt: skip
+        self,
+        node: NodeView,
+        files: Payloads,
+        reader: PayloadReader,
+        start: StartTask,
+        snapshot_id: str,
+        meta: SnapshotMeta,
+        manifest: Manifest,
+        lacking: Lacking,
+    ) -> None:
         self._node = node
         self._files = files
         self._reader = reader

@@ -5,8 +5,6 @@ one kind are rate-limited, so a flapping network or disk cannot flood the log. W
 again, only the latest state is logged. A message about the leader also says how many leader changes were skipped.
 """
 
-
-
 from mufakat_server.common.telemetry.logs import SPARSE_SECONDS, get_logger
 
 from ..core.types import NO_NODE, NodeId, Term

@@ -128,9 +128,7 @@ class AppendedProposals:
                 if is_extended(proposal.extension, proposal.settle_by_ms, now_ms):
                     heappush(waiting, (now_ms + RECHECK_MS, number, index, proposal))
                     continue
-                proposal.fail(
-                    OutcomeUnknown("no quorum confirmed the request in time; it may still be executed")
-                )
+                proposal.fail(OutcomeUnknown("no quorum confirmed the request in time; it may still be executed"))
             # Most proposals were applied and have already left `by_index`.
             if index in self.by_index and self._forget(index, proposal):
                 removed.append(proposal)

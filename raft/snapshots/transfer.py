@@ -154,9 +154,14 @@ class SnapshotSending:
 
 class SnapshotReceiving:
     def __init__(
-        self, node: NodeView, storage: Storage, keeper: PayloadKeeper, reader: PayloadReader, start: StartTask,
+        self,
+        node: NodeView,
+        storage: Storage,
+        keeper: PayloadKeeper,
+        reader: PayloadReader,
+        start: StartTask,
         is_busy: Callable[[], bool],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """`is_busy` returns True while the node takes or restores a snapshot."""
         self._node = node
         self._is_busy = is_busy

@@ -1,9 +1,9 @@
 """Writes and reads one payload file. A file never changes after it was written.
 
-    offset  content
-    0       file header (magic "MUFAKPAY", format version, checksum seed)
-    16      one PAGE record, which lists the payloads of this file by ascending key (`raft.payload_refs`)
-    n       the bytes of these payloads in the same order, without gaps. The references contain their checksums.
+offset  content
+0       file header (magic "MUFAKPAY", format version, checksum seed)
+16      one PAGE record, which lists the payloads of this file by ascending key (`raft.payload_refs`)
+n       the bytes of these payloads in the same order, without gaps. The references contain their checksums.
 """
 
 import re

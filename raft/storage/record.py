@@ -169,9 +169,7 @@ def encode_record(type: RecordType, body: bytes, *, offset: int, durable: int, s
     return record + _CHECKSUM.pack(checksum_of(record, seed + offset & _32_BITS))
 
 
-def encode_entries(
-    entries: tuple[Entry, ...], *, offset: int, durable: int, seed: int, into: list[bytes]
-) -> int:
+def encode_entries(entries: tuple[Entry, ...], *, offset: int, durable: int, seed: int, into: list[bytes]) -> int:
     """Encodes `entries` for the given file offset, appends the bytes to `into`, and returns the end offset."""
     pack, pack_checksum, append = _ENTRY_RECORD.pack, _CHECKSUM.pack, into.append
     for entry in entries:

@@ -188,9 +188,7 @@ class Wal:
         offset = writer.end
         for persist in batch:
             if persist.hard_state is not None:
-                parts.append(
-                    writer.record(RecordType.HARD_STATE, encode_hard_state(persist.hard_state), offset)
-                )
+                parts.append(writer.record(RecordType.HARD_STATE, encode_hard_state(persist.hard_state), offset))
                 offset += len(parts[-1])
             if persist.snapshot is not None:
                 parts.append(writer.record(RecordType.RESET, encode_meta(persist.snapshot), offset))

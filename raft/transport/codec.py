@@ -87,9 +87,19 @@ FRAME_HEAD_BYTES = _FRAME_HEAD.size
 _VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
-    RequestVote | RequestVoteReply | _AppendEntries | AppendEntriesReply | Applied | _InstallSnapshot
-    | InstallSnapshotReply | ReadIndex | ReadIndexReply | TimeoutNow | Forward | ForwardReply
-)  # fmt: skip
+    RequestVote
+    | RequestVoteReply
+    | _AppendEntries
+    | AppendEntriesReply
+    | Applied
+    | _InstallSnapshot
+    | InstallSnapshotReply
+    | ReadIndex
+    | ReadIndexReply
+    | TimeoutNow
+    | Forward
+    | ForwardReply
+)
 _ChunkReply = defstruct(
     "_ChunkReply",
     [

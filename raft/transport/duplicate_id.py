@@ -49,9 +49,10 @@ async def _reaches_itself(
             if answer.status in (404, 409):
                 log.error(
                     "another node responds at this node's address in MUFAKAT_CLUSTER",
-                    address=identity.address, its=answer.headers.get(NODE_HEADER, "unknown"),
+                    address=identity.address,
+                    its=answer.headers.get(NODE_HEADER, "unknown"),
                     advice="correct MUFAKAT_NODE_ID on the misconfigured node",
-                )  # fmt: skip
+                )
                 report(
                     f"another node is at {identity.address}, which is this node's address in MUFAKAT_CLUSTER; "
                     "correct MUFAKAT_NODE_ID on the misconfigured node"
@@ -70,7 +71,8 @@ def respond_to_check(request: web.Request, identity: Identity) -> web.Response:
         return web.Response()
     if request.headers.get(NODE_HEADER) == identity.node:
         log.error(
-            "another node has the same node id", asked_from=request.remote,
+            "another node has the same node id",
+            asked_from=request.remote,
             advice="correct MUFAKAT_NODE_ID on the misconfigured node",
-        )  # fmt: skip
+        )
     return web.Response(status=409, headers={NODE_HEADER: identity.node})

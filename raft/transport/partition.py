@@ -73,8 +73,10 @@ class Partition:
         if delay_ms:
             logger.warning(
                 "this node is slow on request: it delays each round trip to its peers",
-                delay_ms=delay_ms, seconds=round(seconds), advice="`mufakat heal` ends the delay",
-            )  # fmt: skip
+                delay_ms=delay_ms,
+                seconds=round(seconds),
+                advice="`mufakat heal` ends the delay",
+            )
         elif at_next_write and not self.is_active:
             self.is_armed = True
         elif not self.is_active:
@@ -145,8 +147,9 @@ class Partition:
             self._mute(stream)
         logger.warning(
             "this node is partitioned on request: it drops all messages to and from its peers",
-            seconds=round(self.seconds_left or 0), advice="`mufakat heal` ends the partition",
-        )  # fmt: skip
+            seconds=round(self.seconds_left or 0),
+            advice="`mufakat heal` ends the partition",
+        )
 
     def _mute(self, stream: Stream) -> None:
         stream.is_muted = True

@@ -72,11 +72,11 @@ class Peers:
         tls: PeerTls | None = None,
     ) -> None:
         """Args:
-            nodes: this node's replicas by group. The mapping may be filled until `start` is called.
-            known: the addresses from the settings, with or without this node's own address.
-            on_failure: called with an unexpected error of a link.
-            silence_ms: on a quiet host, a stream counts as broken if sent data is not acknowledged for this long.
-            tls: the TLS settings, or None for plain connections.
+        nodes: this node's replicas by group. The mapping may be filled until `start` is called.
+        known: the addresses from the settings, with or without this node's own address.
+        on_failure: called with an unexpected error of a link.
+        silence_ms: on a quiet host, a stream counts as broken if sent data is not acknowledged for this long.
+        tls: the TLS settings, or None for plain connections.
         """
         self.identity = identity
         self.nodes = nodes

@@ -362,8 +362,11 @@ class PeerListener:
             self._logged_mismatches.add(mismatch)
             logger.warning(
                 "peer's data has a different group identity; its requests are rejected",
-                group=node.group, peer=peer, its=described_life(life), ours=described_life(node.life),
-            )  # fmt: skip
+                group=node.group,
+                peer=peer,
+                its=described_life(life),
+                ours=described_life(node.life),
+            )
         return False
 
 

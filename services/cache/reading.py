@@ -291,9 +291,13 @@ async def _read_with_lease(call: Call[CacheMachine], asked: ReadBody, key: str) 
     lines = context.parts[FillCoordinator]
     claim = call.choose_key(call.node(), partial(lines.is_claimed_by, key)) or ""
     result = await lines.read(
-        key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim, deadline_ms=call.deadline_ms,
+        key,
+        lease_ms=lease_ms_of(asked),
+        wait_s=asked.wait or 0,
+        claim=claim,
+        deadline_ms=call.deadline_ms,
         fill=asked.fill,
-    )  # fmt: skip
+    )
     if result["hit"]:
         context.parts[Sharing].count_remote_reads()
         return _filled(context.parts[Coherence], key, result)

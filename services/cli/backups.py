@@ -170,9 +170,19 @@ def verify_command(file: str) -> None:
 @click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
 @click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove the data that it wrote.")
 def restore_command(
-    file: str | None, group: str, address: str, env_file: Path | None, timeout_seconds: float | None,
-    topology: str | None, data_dir: Path | None, cluster: str, life: str, *, is_data_allowed: bool, abandon: bool,
-) -> None:  # fmt: skip
+    file: str | None,
+    group: str,
+    address: str,
+    env_file: Path | None,
+    timeout_seconds: float | None,
+    topology: str | None,
+    data_dir: Path | None,
+    cluster: str,
+    life: str,
+    *,
+    is_data_allowed: bool,
+    abandon: bool,
+) -> None:
     """Restore the groups of the backup FILE. A restore never overwrites data.
 
     FILE may also be `-` for standard input, or a folder of `backup --keep` for its newest backup. A cluster of
@@ -212,9 +222,12 @@ def restore_command(
     with readable(file) as path:
         if remote:
             restore_running(
-                remote, verified(path, group), is_data_allowed=is_data_allowed, timeout_seconds=timeout_seconds,
+                remote,
+                verified(path, group),
+                is_data_allowed=is_data_allowed,
+                timeout_seconds=timeout_seconds,
                 check_groups=partial(_check_choice, file, path),
-            )  # fmt: skip
+            )
             return
         _check_choice(file, path, [group] if group else GROUPS)
         if data_dir is None:

@@ -21,16 +21,45 @@ MACHINE = Conversion(replaced=("_handlers", "limits", "store"))
 #: `admission`, `pinned` and `field_deadlines` refer to tables of `lines`, so they must move with those tables.
 STORE = Conversion(
     moved=(
-        "admission", "by_checksum", "deadlines", "directories", "evictable", "evicted", "expired", "field_deadlines",
-        "fill_leases", "is_spent", "keys", "line_changes_left", "net_added", "pinned", "tags", "time_ms",
+        "admission",
+        "by_checksum",
+        "deadlines",
+        "directories",
+        "evictable",
+        "evicted",
+        "expired",
+        "field_deadlines",
+        "fill_leases",
+        "is_spent",
+        "keys",
+        "line_changes_left",
+        "net_added",
+        "pinned",
+        "tags",
+        "time_ms",
     ),
     replaced=("in_force", "limits", "limits_evictions", "lines", "sweeps_by_command", "tag_bytes"),
     unused=(
-        "is_frozen", "is_policy_set", "key_events", "large", "late_locks", "offsets", "outages_ms", "policy",
-        "precomputed", "removals", "replies", "scripts", "sender_results", "sharers", "spared_from",
-        "subscriptions", "unsettled", "uploads",
+        "is_frozen",
+        "is_policy_set",
+        "key_events",
+        "large",
+        "late_locks",
+        "offsets",
+        "outages_ms",
+        "policy",
+        "precomputed",
+        "removals",
+        "replies",
+        "scripts",
+        "sender_results",
+        "sharers",
+        "spared_from",
+        "subscriptions",
+        "unsettled",
+        "uploads",
     ),
-)  # fmt: skip
+)
 LINES = Conversion(
     moved=("_orders", "expiring", "field_deadlines", "length", "parts", "pinned", "usage"), replaced=("bytes",)
 )

@@ -42,12 +42,20 @@ STATE = Conversion(replaced=("limit", "limits", "tables"))
 #: `hand_over` adds the waiters again, because the current rules merge the requests of one owner.
 TABLES = Conversion(
     moved=(
-        "_expiries", "_held", "_keys", "_last_token", "bytes", "hold_count", "holds", "locks", "quiet_until_ms",
+        "_expiries",
+        "_held",
+        "_keys",
+        "_last_token",
+        "bytes",
+        "hold_count",
+        "holds",
+        "locks",
+        "quiet_until_ms",
         "time_ms",
     ),
     replaced=("_deadlines", "boots", "contended", "waiters", "waits"),
     unused=("changed", "done", "periods", "to_advance", "unmoved", "watched"),
-)  # fmt: skip
+)
 
 
 class Version0Tables(LockTables):

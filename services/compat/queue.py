@@ -47,9 +47,16 @@ NEVER = 1 << 62
 SETTINGS, COUNTERS = 6, 6
 #: Default settings, with values that disable the dead letter limits of later versions.
 PLAIN = QueueSettings(
-    visibility_ms=30_000, max_deliveries=20, max_messages=10_000_000, max_bytes=1 << 30, message_ttl_ms=0,
-    paused=False, max_dead=ANY_COUNT, max_dead_bytes=ANY_BYTES, dead_ttl_ms=0,
-)  # fmt: skip
+    visibility_ms=30_000,
+    max_deliveries=20,
+    max_messages=10_000_000,
+    max_bytes=1 << 30,
+    message_ttl_ms=0,
+    paused=False,
+    max_dead=ANY_COUNT,
+    max_dead_bytes=ANY_BYTES,
+    dead_ttl_ms=0,
+)
 
 MACHINE = Conversion(replaced=("_capacity", "_dequeuer", "_handlers", "limits", "payloads", "store"))
 #: `queue_calendar` is empty in version 0, and the current rules set `expiry_budget` in each entry.
@@ -57,18 +64,37 @@ STORE = Conversion(
     moved=("bytes", "calendar", "dead_bytes", "large_bytes", "messages", "next_id", "next_receipt", "time_ms"),
     replaced=("changed_queues", "expiry_budget", "forget_at_ms", "queue_calendar", "queues", "version"),
     unused=(
-        "by_source", "changed_groups", "consumers", "dates", "dedup_bytes", "garbage", "has_more_idle", "label_bytes",
-        "moves", "popped", "queues_due", "schedules", "sweeps",
+        "by_source",
+        "changed_groups",
+        "consumers",
+        "dates",
+        "dedup_bytes",
+        "garbage",
+        "has_more_idle",
+        "label_bytes",
+        "moves",
+        "popped",
+        "queues_due",
+        "schedules",
+        "sweeps",
     ),
-)  # fmt: skip
+)
 QUEUE = Conversion(
     moved=(
-        "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "delayed", "in_flight", "lanes", "ready",
+        "bytes",
+        "counters",
+        "dead",
+        "dead_by_age",
+        "dead_bytes",
+        "delayed",
+        "in_flight",
+        "lanes",
+        "ready",
         "settings",
     ),
     replaced=("empty_since_ms", "name", "topic"),
     unused=("dedup", "due_ms", "groups", "held_up", "move_scope", "running"),
-)  # fmt: skip
+)
 
 
 class Version0Queue(Queue):

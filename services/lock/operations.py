@@ -166,8 +166,11 @@ def _as_result_of_many(result: AcquireResult, key: str) -> AcquireResult:
     if "mode" not in result:
         return {**result, "key": key}
     grant: GrantRow = {
-        "key": key, "token": result["token"], "mode": result["mode"], "expires_ms": result["expires_ms"]
-    }  # fmt: skip
+        "key": key,
+        "token": result["token"],
+        "mode": result["mode"],
+        "expires_ms": result["expires_ms"],
+    }
     return {**result, "locks": [grant]}
 
 

@@ -66,10 +66,14 @@ SERVICES: dict[str, Service] = {
     ),
     "queue": Service(QueueMachine, Version0QueueMachine, queue.OPERATIONS, queue.attach, queue.run_leader_tasks),
     "cache": Service(
-        CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach,
-        eviction_settings.set_initial_policy, has_leases=True,
+        CacheMachine,
+        Version0CacheMachine,
+        cache_operations.cache,
+        cache_operations.attach,
+        eviction_settings.set_initial_policy,
+        has_leases=True,
     ),
-}  # fmt: skip
+}
 
 #: All operations of the API, including those of groups that a particular node does not host.
 OPERATIONS = Table(

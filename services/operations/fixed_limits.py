@@ -55,17 +55,24 @@ def _cancellations(usage: Callable[[Any], int], part: type) -> FixedLimit:
 
 _LOCK = (
     FixedLimit(
-        "period_bytes_max", lambda machine: int(machine.limits.in_force["bytes_max"] * PERIODS_QUOTA), "rejects",
-        "Bytes of done periods, a quarter of `bytes_max`.", lambda machine: machine.period_bytes,
+        "period_bytes_max",
+        lambda machine: int(machine.limits.in_force["bytes_max"] * PERIODS_QUOTA),
+        "rejects",
+        "Bytes of done periods, a quarter of `bytes_max`.",
+        lambda machine: machine.period_bytes,
     ),
     FixedLimit(
-        "node_watchers_max", watching.WATCHES_MAX, "rejects",
-        "Watchers at one node.", lambda watches: watches.count, watching.LockWatches,
+        "node_watchers_max",
+        watching.WATCHES_MAX,
+        "rejects",
+        "Watchers at one node.",
+        lambda watches: watches.count,
+        watching.LockWatches,
     ),
     FixedLimit("node_watch_buffer_max", watching.BUFFERED_MAX, "evicts", "Unread changes of one watcher."),
     FixedLimit("node_deadlocks_max", REMEMBERED_MAX, "evicts", "Recent deadlocks that one node shows."),
     _cancellations(lambda waits: waits.cancelling, LockWaits),
-)  # fmt: skip
+)
 
 _QUEUE = (
     FixedLimit("schedules_max", SCHEDULES_MAX, "rejects", "Schedules.", lambda machine: len(machine.store.schedules)),

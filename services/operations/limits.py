@@ -91,9 +91,7 @@ def watch_limits(context: NodeContext) -> None:
         node.subscribe(ARCHIVE_FULL_TOPIC, partial(warn, group))
 
 
-@operations.answers(
-    "admin.limits", get("/admin/limits"), refuses=READ, right="admin", example={"group": "queue"}
-)
+@operations.answers("admin.limits", get("/admin/limits"), refuses=READ, right="admin", example={"group": "queue"})
 async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
     """Show the limits of one group, or of all groups of this node.
 

@@ -201,9 +201,9 @@ class ExtendBody(Struct, forbid_unknown_fields=True):
     receipt: Receipt | None = None
     visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
     consumed: Annotated[bool, Meta(description="attach a delivery from `queue.consume` to this connection")] = False
-    last_attempt: Annotated[
-        bool | None, Meta(description="if true, a timeout makes the message a dead letter")
-    ] = None
+    last_attempt: Annotated[bool | None, Meta(description="if true, a timeout makes the message a dead letter")] = (
+        None
+    )
     queue: Raw = field(default_factory=Raw)
 
 
@@ -238,9 +238,7 @@ class DeleteBody(Struct, forbid_unknown_fields=True):
 class RedriveBody(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
     msg_ids: (
-        Annotated[
-            list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000 ids; default: all")
-        ]
+        Annotated[list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000 ids; default: all")]
         | None
     ) = None
     background: InBackground = False

@@ -45,8 +45,7 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     ) = None
     dead_letter_queue: Annotated[str | None, Meta(description="queue for dead letters; empty to unset")] = None
     labels: (
-        Annotated[dict[Name, str | None], Meta(description="user-defined metadata; null removes a label")]
-        | None
+        Annotated[dict[Name, str | None], Meta(description="user-defined metadata; null removes a label")] | None
     ) = None
     dry_run: Annotated[bool, Meta(description="change nothing, and only report `removes`")] = False
 

@@ -72,8 +72,9 @@ class Timer(asyncio.TimerHandle):
 
     __slots__ = ("creator", "has_fired", "process")
 
-    def __init__(self, when: float, callback: Callable[..., Any], arguments: Any, process: Process,
-                 context: Context) -> None:  # fmt: skip
+    def __init__(
+        self, when: float, callback: Callable[..., Any], arguments: Any, process: Process, context: Context
+    ) -> None:
         super().__init__(when, callback, arguments, process.loop, context)
         self.process = process
         #: The name of the coroutine that created this timer, such as "Joining.run". Empty outside a task.
@@ -339,9 +340,11 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return self.process.time()
 
     def call_soon(
-        self, callback: Callable[[Unpack[Arguments]], object], *arguments: *Arguments,
+        self,
+        callback: Callable[[Unpack[Arguments]], object],
+        *arguments: *Arguments,
         context: Context | None = None,
-    ) -> asyncio.Handle:  # fmt: skip
+    ) -> asyncio.Handle:
         if context is None:
             context = copy_context()
         process = self._process_of(context)
@@ -351,23 +354,31 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return handle
 
     def call_soon_threadsafe(
-        self, callback: Callable[[Unpack[Arguments]], object], *arguments: *Arguments,
+        self,
+        callback: Callable[[Unpack[Arguments]], object],
+        *arguments: *Arguments,
         context: Context | None = None,
-    ) -> asyncio.Handle:  # fmt: skip
+    ) -> asyncio.Handle:
         if self._closed:
             raise RuntimeError("Event loop is closed")
         return self.call_soon(callback, *arguments, context=context)
 
     def call_later(
-        self, delay: float, callback: Callable[[Unpack[Arguments]], object], *arguments: *Arguments,
+        self,
+        delay: float,
+        callback: Callable[[Unpack[Arguments]], object],
+        *arguments: *Arguments,
         context: Context | None = None,
-    ) -> asyncio.TimerHandle:  # fmt: skip
+    ) -> asyncio.TimerHandle:
         return self.call_at(self.time() + delay, callback, *arguments, context=context)
 
     def call_at(
-        self, when: float, callback: Callable[[Unpack[Arguments]], object], *arguments: *Arguments,
+        self,
+        when: float,
+        callback: Callable[[Unpack[Arguments]], object],
+        *arguments: *Arguments,
         context: Context | None = None,
-    ) -> asyncio.TimerHandle:  # fmt: skip
+    ) -> asyncio.TimerHandle:
         if context is None:
             context = copy_context()
         timer = Timer(when, callback, arguments, self._process_of(context), context)
@@ -382,9 +393,12 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return WorldFuture(loop=self)
 
     def create_task(
-        self, work: Generator[Any, None, Result] | Coroutine[Any, Any, Result], *, name: str | None = None,
+        self,
+        work: Generator[Any, None, Result] | Coroutine[Any, Any, Result],
+        *,
+        name: str | None = None,
         context: Context | None = None,
-    ) -> asyncio.Task[Result]:  # fmt: skip
+    ) -> asyncio.Task[Result]:
         process = self.process if context is None else self._process_of(context)
         options = {} if context is None else {"context": context}
         # Always set a name. Python's default names contain a global counter, which would make runs differ.

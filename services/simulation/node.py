@@ -37,10 +37,18 @@ class Node:
     """One node and its computer, with methods that inject faults."""
 
     def __init__(
-        self, seed: int, name: str, address: str, *, loop: WorldLoop, network: Network, threads: SimulatedThreads,
-        settings: Callable[[], Settings], count: Callable[[str], None],
+        self,
+        seed: int,
+        name: str,
+        address: str,
+        *,
+        loop: WorldLoop,
+        network: Network,
+        threads: SimulatedThreads,
+        settings: Callable[[], Settings],
+        count: Callable[[str], None],
         on_exit: Callable[[Node, Process, BaseException | None], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """
         Args:
             count: called with the name of each fault that took effect.

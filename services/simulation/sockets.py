@@ -243,8 +243,7 @@ class Socket:
         peer._notify()
 
     def link_is_mended(self) -> None:
-        """Schedules the retransmission of stalled data. A longer stall means a longer delay, as with TCP's backoff.
-        """
+        """Schedules the retransmission of stalled data. A longer stall means a longer delay, as in TCP's backoff."""
         if self._stalled_since_us is not None:
             waited_us = min(self._loop.now_us - self._stalled_since_us, RESEND_US_MAX)
             self._loop.after(self._network.random.randint(1_000, max(waited_us, RESEND_US_MIN)), self._send_again)

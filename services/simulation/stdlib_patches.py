@@ -67,6 +67,7 @@ def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
 @contextmanager
 def threads_of(world: World) -> Iterator[None]:
     """Makes thread pools use simulated threads. Otherwise virtual time would not wait for a thread's work."""
+
     def submit_there(_: object, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
         future: Future[Any] = Future()
 

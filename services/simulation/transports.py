@@ -157,9 +157,12 @@ class SocketOptions:
     proto = socket.IPPROTO_TCP
 
     def __init__(
-        self, options: dict[tuple[int, int], int], name: tuple[str, int], peer: tuple[str, int] | None = None,
+        self,
+        options: dict[tuple[int, int], int],
+        name: tuple[str, int],
+        peer: tuple[str, int] | None = None,
         kernel: Socket | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._kernel = kernel
         self.options = options
         self._name = name
@@ -358,5 +361,3 @@ def close_real_sockets(sockets: Sockets) -> None:
     for real in sockets._connected:
         with contextlib.suppress(OSError):
             real.close()
-
-

@@ -323,6 +323,7 @@ def captured_logs(world: World) -> Iterator[None]:
 @contextmanager
 def virtual_keepalive(world: World) -> Iterator[None]:
     """Makes aiohttp's idle connections expire in virtual time. Otherwise a run would depend on the host's speed."""
+
     def monotonic() -> float:
         return world.loop.time() if asyncio._get_running_loop() is world.loop else time.monotonic()
 

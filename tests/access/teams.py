@@ -1,6 +1,5 @@
 """A fake cluster whose clients have tokens with prefixes, but without names."""
 
-
 from contextlib import asynccontextmanager
 
 from mufakat_server.common.settings.tokens import Tokens, parse_tokens

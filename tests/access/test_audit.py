@@ -112,8 +112,10 @@ async def test_command_merges_the_audit_logs_of_all_nodes(cluster, site):
 
     lines = map(json.loads, result.stdout.splitlines()[-24:-21])
     assert [(line["node"], line["request"]["queue"]) for line in lines] == [
-        ("node1", "first"), ("node3", "second"), ("node1", "third"),
-    ]  # fmt: skip
+        ("node1", "first"),
+        ("node3", "second"),
+        ("node1", "third"),
+    ]
 
 
 async def test_long_request_is_cut(site):

@@ -34,6 +34,7 @@ async def test_a_token_with_prefixes_gets_only_the_events_of_its_keys(site, admi
     await admin.together((*SET, "KE$"), ("SET", f"{OTHER}event", 1), ("SET", f"{OWN}event", 1))
 
     assert [(await subscriber.heard())[2:] for _ in range(2)] == [
-        [f"__keyspace@0__:{OWN}event".encode(), b"set"], [b"__keyevent@0__:set", f"{OWN}event".encode()],
-    ]  # fmt: skip
+        [f"__keyspace@0__:{OWN}event".encode(), b"set"],
+        [b"__keyevent@0__:set", f"{OWN}event".encode()],
+    ]
     await admin("DEL", f"{OTHER}event", f"{OWN}event")

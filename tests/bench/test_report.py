@@ -80,9 +80,14 @@ def test_each_load_on_the_shared_keys_has_its_own_cluster():
 
 @pytest.mark.parametrize(
     ("peers", "start", "works"),
-    [([], "write", [WRITE] * 3), ([], "write 256", [WRITE]), ([], "Shared", [*SHARED_WORKS]),
-     ([REDIS], "", [REDIS_FEW_WRITES]), ([NATS], "shared", [])],
-)  # fmt: skip
+    [
+        ([], "write", [WRITE] * 3),
+        ([], "write 256", [WRITE]),
+        ([], "Shared", [*SHARED_WORKS]),
+        ([REDIS], "", [REDIS_FEW_WRITES]),
+        ([NATS], "shared", []),
+    ],
+)
 def test_rows_are_chosen_by_their_peer_and_their_first_words(peers, start, works):
     assert works == [case.work for case in chosen_cases(peers, start)]
 
@@ -94,9 +99,14 @@ def test_a_peer_is_named_with_the_version_that_is_built(name, program):
 
 @pytest.mark.parametrize(
     ("text", "peers"),
-    [("etcd 3.5", [ETCD]), ("nats", [NATS]), (RABBITMQ, [RABBITMQ]), (REDIS, [REDIS]),
-     ("Redis", [REDIS, REPLICATED_REDIS])],
-)  # fmt: skip
+    [
+        ("etcd 3.5", [ETCD]),
+        ("nats", [NATS]),
+        (RABBITMQ, [RABBITMQ]),
+        (REDIS, [REDIS]),
+        ("Redis", [REDIS, REPLICATED_REDIS]),
+    ],
+)
 def test_a_peer_is_chosen_by_its_full_name_or_by_its_product(text, peers):
     assert peers == peers_named(text)
 

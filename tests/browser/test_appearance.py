@@ -1,6 +1,5 @@
 """Tests that the web page and the API documentation are accessible, and readable on every screen."""
 
-
 import pytest
 from playwright.sync_api import expect
 

@@ -215,6 +215,8 @@ def test_timeline_is_in_causal_order_after_each_of_20_kills(browser, tmp_path, c
             cluster.start(old)
 
     with capsys.disabled():
-        print(f"\n{condition}: causal order in {impossible.count([])} of {KILLS} kills, "
-              f"exact duration in {errors_ms.count(0)}")  # fmt: skip
+        print(
+            f"\n{condition}: causal order in {impossible.count([])} of {KILLS} kills, "
+            f"exact duration in {errors_ms.count(0)}"
+        )
     assert ([[]] * KILLS, [0] * KILLS) == (impossible, errors_ms)

@@ -214,8 +214,11 @@ def test_other_views_work_during_a_partition_and_the_cluster_view_heals_it(page,
         ask(site.port(node), "/admin/partition", {"seconds": 600})
     for port in (site.port("node2"), site.port("queue2"), site.port("cache2")):
         wait_until(lambda port=port: call(port, "/health")[1]["leader"] not in (None, "node1", "queue1", "cache1"))
-    for view, name in (("locks?prefix=nightly", "nightly"), ("queues?contains=jobs", "jobs"),
-                       ("cache?prefix=user:1", "user:1")):  # fmt: skip
+    for view, name in (
+        ("locks?prefix=nightly", "nightly"),
+        ("queues?contains=jobs", "jobs"),
+        ("cache?prefix=user:1", "user:1"),
+    ):
         page.goto(f"/#/{view}")
         expect(page.get_by_role("link", name=name, exact=True)).to_be_visible()
         expect(page.locator(".outdated, .problem")).to_have_count(0)

@@ -162,8 +162,11 @@ def test_sorting_finds_the_longest_wait_lists_and_the_most_dead_letters(page, he
     ("view", "shown", "operations"),
     [
         (f"locks?key=invoice-{LOCKS - 1:05}", "Holders", ["lock.list", "lock.status"]),
-        (f"queues?queue=mail-{QUEUES - 1:04}", f'{{"to":{QUEUES - 1}}}',
-         ["queue.list", "queue.peek", "queue.stats", "queue.sweeps"]),
+        (
+            f"queues?queue=mail-{QUEUES - 1:04}",
+            f'{{"to":{QUEUES - 1}}}',
+            ["queue.list", "queue.peek", "queue.stats", "queue.sweeps"],
+        ),
         ("locks?show=graph&owner=billing-7", "The graph is incomplete.", ["lock.graph"]),
     ],
 )

@@ -42,10 +42,16 @@ class PreparedLog:
             {"index": index, "term": self.term_at(index), "description": self.description} for index in indexes
         ]
         return 200, {
-            "group": "lock", "role_name": "follower", "term": self.term_at(self.last_index),
-            "first_index": self.first_index, "last_index": self.last_index, "commit_index": self.commit_index,
-            "applied_index": self.commit_index, "entries": entries, "overwritten": self.overwritten,
-        }  # fmt: skip
+            "group": "lock",
+            "role_name": "follower",
+            "term": self.term_at(self.last_index),
+            "first_index": self.first_index,
+            "last_index": self.last_index,
+            "commit_index": self.commit_index,
+            "applied_index": self.commit_index,
+            "entries": entries,
+            "overwritten": self.overwritten,
+        }
 
     def term_at(self, index: int) -> int:
         return max(term for first, term in self.terms.items() if first <= index)
@@ -64,9 +70,7 @@ def show_logs(page: Page, logs: dict[str, Any]) -> None:
 
 
 def wait_for_row(page: Page, *cells: str) -> None:
-    page.wait_for_function(
-        f"(cells) => ({ROWS})().some((row) => row.join('|') === cells.join('|'))", arg=list(cells)
-    )
+    page.wait_for_function(f"(cells) => ({ROWS})().some((row) => row.join('|') === cells.join('|'))", arg=list(cells))
 
 
 def test_node_that_is_far_behind_is_compared_with_the_others_at_its_own_last_entries(page):

@@ -48,8 +48,10 @@ def test_last_column_of_the_queues_is_visible_next_to_the_details(page, site):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("view", "name"), [("locks?key=nightly&contains=nightly", "Held locks"),
-                                            ("cache?key=user:1&prefix=user:1", "Lines")])  # fmt: skip
+@pytest.mark.parametrize(
+    ("view", "name"),
+    [("locks?key=nightly&contains=nightly", "Held locks"), ("cache?key=user:1&prefix=user:1", "Lines")],
+)
 def test_last_column_of_the_other_lists_is_visible_next_to_the_details(page, view, name):
     page.goto(f"/#/{view}")
 

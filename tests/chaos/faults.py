@@ -113,9 +113,14 @@ class Faults:
             await self.stop(target)
             return told
         inject = {
-            "kill": self.kill, "freeze": self.freeze, "partition": self.cut, "wiped disk": self.wipe,
-            "slow link": self.delay, "hung disk": self.hang, "wrong clock": self.shift_clock,
-        }  # fmt: skip
+            "kill": self.kill,
+            "freeze": self.freeze,
+            "partition": self.cut,
+            "wiped disk": self.wipe,
+            "slow link": self.delay,
+            "hung disk": self.hang,
+            "wrong clock": self.shift_clock,
+        }
         await inject[fault.kind](target, fault.seconds)
         return f"{told} for {fault.seconds:.1f} s"
 

@@ -86,8 +86,13 @@ class DocRunner:
         self._known: dict[str, str] = {}
         self._shell = subprocess.Popen(
             ["bash"],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=ROOT, env=environ,
-        )  # fmt: skip
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            cwd=ROOT,
+            env=environ,
+        )
         self.type(CURL)
 
     def __enter__(self) -> "DocRunner":

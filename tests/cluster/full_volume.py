@@ -75,7 +75,7 @@ class FullVolume:
                 written = dict(zip(PORTS, pool.map(self.fill, PORTS), strict=True))
             finally:
                 self.has_ended.set()
-        assert self.show(f"full after {({group: len(each) for group, each in written.items()})} writes") > 0
+        assert self.show(f"full after { ({group: len(each) for group, each in written.items()}) } writes") > 0
         self.command("restart")
         self.command("backup", "full.backup")
         self.command("queue", "purge", "jobs", "--yes")

@@ -123,8 +123,10 @@ def test_systemd_unit_is_valid_and_has_a_low_exposure_score(tmp_path, name):
     verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
     judged = subprocess.run(
         ["systemd-analyze", "security", "--offline=true", f"--threshold={10 * EXPOSURE_MAX:.0f}", unit],
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
     assert (verified.returncode, verified.stderr) == (0, "")
     assert judged.returncode == 0, judged.stdout

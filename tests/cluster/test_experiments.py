@@ -17,8 +17,9 @@ def test_experiments_have_the_outcomes_that_the_page_shows(tmp_path):
 
 
 def test_both_shells_have_every_step_of_the_five_experiments():
-    sh, powershell = ([[step.shown for step in steps_of(each, kind)] for each in EXPERIMENTS]
-                      for kind in ("sh", "powershell"))  # fmt: skip
+    sh, powershell = (
+        [[step.shown for step in steps_of(each, kind)] for each in EXPERIMENTS] for kind in ("sh", "powershell")
+    )
 
     assert 5 == len(sh) and all(sh)
     assert sh == powershell

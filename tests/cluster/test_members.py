@@ -65,8 +65,9 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined)
     wait_until(lambda: is_bound(combined.port(leader), wiped))
     # Invalid requests change nothing.
     assert [400, 400] == [
-        change(port, add={"id": "node4", "address": "here"})[0], change(port, remove={"id": "a;b"})[0]
-    ]  # fmt: skip
+        change(port, add={"id": "node4", "address": "here"})[0],
+        change(port, remove={"id": "a;b"})[0],
+    ]
     status, answer = change(port, add={"id": wiped, "address": f"127.0.0.1:{combined.port(leader)}"})
     assert (status, answer["reason"]) == (409, "membership_refused")
     assert mufakat(home, "member", "remove", "node9").exit_code == 1

@@ -1,6 +1,5 @@
 """Tests the progress output of the commands."""
 
-
 from mufakat_server.services.tools.launcher import printing
 from mufakat_server.services.tools.launcher.printing import ProgressLine
 

@@ -83,10 +83,17 @@ def running_trio(folder: Path, *, leader: str, **settings: str) -> Iterator[Trio
     with ExitStack() as stack:
         for name, port in trio.ports.items():
             node = start_node(
-                port, log=folder / f"{name}.log", node_id=name, data_dir=folder / name, groups=",".join(GROUPS),
-                redis_port=trio.redis_ports[name], cluster_secret="only for this cluster", allow_partitions="true",
-                **settings, **({"command": slow_sync} if name == SICK else {}),
-            )  # fmt: skip
+                port,
+                log=folder / f"{name}.log",
+                node_id=name,
+                data_dir=folder / name,
+                groups=",".join(GROUPS),
+                redis_port=trio.redis_ports[name],
+                cluster_secret="only for this cluster",
+                allow_partitions="true",
+                **settings,
+                **({"command": slow_sync} if name == SICK else {}),
+            )
             stack.callback(node.kill)
             nodes.append(node)
         wait_all_ready(nodes)

@@ -235,9 +235,13 @@ def following(surroundings) -> "subprocess.Popen[str]":
     """Starts `mufakat logs --follow` for the cluster."""
     return subprocess.Popen(
         [*COMMAND, "logs", "--follow"],
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        cwd=ROOT, env={**surroundings.environ, "MUFAKAT_HOME": str(surroundings.home.root)},
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        cwd=ROOT,
+        env={**surroundings.environ, "MUFAKAT_HOME": str(surroundings.home.root)},
+    )
 
 
 def test_logs_follow_survives_rotation_and_exits_quietly_on_interrupt(stubs):

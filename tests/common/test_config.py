@@ -23,9 +23,7 @@ def test_a_node_starts_without_any_setting():
 
 def test_ports_and_peers_are_derived_from_the_cluster_setting():
     """All nodes share one `MUFAKAT_CLUSTER` value and differ only in their node id."""
-    settings = load_settings(
-        {"MUFAKAT_CLUSTER": THREE, "MUFAKAT_NODE_ID": "node2", "MUFAKAT_CLUSTER_SECRET": SECRET}
-    )
+    settings = load_settings({"MUFAKAT_CLUSTER": THREE, "MUFAKAT_NODE_ID": "node2", "MUFAKAT_CLUSTER_SECRET": SECRET})
 
     assert settings.cluster == {"node1": ("127.0.0.1", 8000), "node2": ("host2", 8001), "node3": ("::1", 8002)}
     assert (settings.client_port, settings.peer_port) == (8001, 18001)

@@ -13,9 +13,13 @@ class Items:
         self.selected = list(selected)
         self.requested: list[str] = []
         self.history = ItemHistory(
-            ("depth",), ("per_s",), lambda name: self.values, is_current=lambda: self.is_current,
-            selected=lambda: self.selected, on_requested=lambda names: setattr(self, "requested", list(names)),
-        )  # fmt: skip
+            ("depth",),
+            ("per_s",),
+            lambda name: self.values,
+            is_current=lambda: self.is_current,
+            selected=lambda: self.selected,
+            on_requested=lambda names: setattr(self, "requested", list(names)),
+        )
 
     def sample(self, depth: int = 0, total: int = 0, *, seconds: float = 5, intervals: int = 1) -> None:
         self.values = (depth, total)

@@ -177,9 +177,13 @@ def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, share
 
     with open(output, "ab") as stream:
         subprocess.run(
-            [sys.executable, "-c", PRINTING, str(path), drive], stdout=stream, stderr=stream, check=True, timeout=60,
+            [sys.executable, "-c", PRINTING, str(path), drive],
+            stdout=stream,
+            stderr=stream,
+            check=True,
+            timeout=60,
             cwd=Path(__file__).parents[2],
-        )  # fmt: skip
+        )
 
     lines = path.read_text().splitlines()
     if shares:

@@ -203,7 +203,11 @@ def test_plaintext_gets_an_error_except_for_health_checks(authority: Authority) 
     async def ask() -> None:
         async with served(tls, plain_paths=frozenset({"/livez"})) as port, aiohttp.ClientSession() as session:
             answers = []
-            for url in (f"https://127.0.0.1:{port}/a", f"http://127.0.0.1:{port}/a", f"http://127.0.0.1:{port}/livez"):
+            for url in (
+                f"https://127.0.0.1:{port}/a",
+                f"http://127.0.0.1:{port}/a",
+                f"http://127.0.0.1:{port}/livez",
+            ):
                 async with session.get(url, ssl=tls.client) as response:
                     answers.append((response.status, await response.text()))
         assert [(200, "https"), (400, answers[1][1]), (200, "http")] == answers

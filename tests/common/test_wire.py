@@ -25,8 +25,9 @@ _SCALARS = (
 )
 _VALUES = st.recursive(
     _SCALARS,
-    lambda inner: st.lists(inner, max_size=5)
-    | st.dictionaries(st.text() | st.binary() | st.integers(0, 99), inner, max_size=5),
+    lambda inner: (
+        st.lists(inner, max_size=5) | st.dictionaries(st.text() | st.binary() | st.integers(0, 99), inner, max_size=5)
+    ),
     max_leaves=20,
 )
 

@@ -147,8 +147,10 @@ def test_schema_rejects_the_settings_that_the_pods_would_override():
     fixed = {each["name"] for each in pods["spec"]["containers"][0]["env"]} & {each.variable for each in SETTINGS}
 
     assert fixed - schema["properties"]["settings"]["properties"].keys() == {
-        "MUFAKAT_ALLOWED_HOSTS", "MUFAKAT_BOOTSTRAP", "MUFAKAT_REPLACE_EMPTY",
-    }  # fmt: skip
+        "MUFAKAT_ALLOWED_HOSTS",
+        "MUFAKAT_BOOTSTRAP",
+        "MUFAKAT_REPLACE_EMPTY",
+    }
 
 
 def test_defaults_of_a_released_chart_give_the_same_resources(tmp_path):

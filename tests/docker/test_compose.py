@@ -39,8 +39,12 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
     def compose(arguments: str, exit_code: int = 0) -> str:
         done = subprocess.run(
             [*engine.compose, *(flags + arguments).split()],
-            cwd=COMPOSE_FOLDER, env=environ, capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            cwd=COMPOSE_FOLDER,
+            env=environ,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert exit_code == done.returncode, done.stdout + done.stderr
         return done.stdout + done.stderr
 

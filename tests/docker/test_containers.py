@@ -139,8 +139,7 @@ def test_isolated_leader_serves_nothing_and_another_node_leads_soon(combined):
 
 
 def test_containers_that_are_added_and_removed_lose_no_acknowledged_write(combined):
-    """Each added container catches up, becomes a voter and is removed. Its volume stays until the cluster is wiped.
-    """
+    """Each new container catches up, becomes a voter and is removed. Its volume stays until the cluster is wiped."""
     with Clients(combined.ports(), pause_seconds=0.01) as clients:
         scale(combined.surroundings, "queue", 5)
         grown = combined.surroundings.require_backend().processes()

@@ -42,10 +42,18 @@ def test_the_python_reference_has_the_public_api_with_its_docstrings(site):
     }
     # These include inherited methods, and classes that a public module imports from a private one.
     others = {
-        "Client.close", "Queue.schedule", "Message.ack", "sync.connect", "sync.Cache.get", "sync.Queue.purge",
-        "testing.cluster", "testing.SimulatedCluster.run", "celery.Transport", "taskiq.MufakatBroker",
+        "Client.close",
+        "Queue.schedule",
+        "Message.ack",
+        "sync.connect",
+        "sync.Cache.get",
+        "sync.Queue.purge",
+        "testing.cluster",
+        "testing.SimulatedCluster.run",
+        "celery.Transport",
+        "taskiq.MufakatBroker",
         "dogpile.MufakatBackend",
-    }  # fmt: skip
+    }
 
     assert set() == (exported | others) - described
     assert "Held.on_lost" not in described

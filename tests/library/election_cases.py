@@ -22,10 +22,11 @@ def record(heard_ms: int | None, steps: str, resumed_ms: int | None = None) -> d
         "began_at": START_SECONDS + began_ms / 1000,
         "silence_ms": None if heard_ms is None else began_ms - heard_ms,
         "over": last == "committed",
-        "steps": [{"step": name, "after_ms": at - began_ms, "node": of, "term": of_term}
-                  for at, name, of, of_term in parsed],
+        "steps": [
+            {"step": name, "after_ms": at - began_ms, "node": of, "term": of_term} for at, name, of, of_term in parsed
+        ],
         **({} if resumed_ms is None else {"resumed_after_ms": resumed_ms - began_ms}),
-    }  # fmt: skip
+    }
 
 
 class Case(NamedTuple):

@@ -1,8 +1,8 @@
 """Runs a test on each path that a call can take. Use it through the fixture `path`.
 
-    async      the asyncio client
-    sync       a sync client that has made few calls, and so passes them to its event loop
-    blocking   a busy sync client, which makes the first attempt on a blocking socket
+async      the asyncio client
+sync       a sync client that has made few calls, and so passes them to its event loop
+blocking   a busy sync client, which makes the first attempt on a blocking socket
 """
 
 import asyncio

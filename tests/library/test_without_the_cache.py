@@ -173,8 +173,7 @@ async def test_lease_is_released_if_its_response_was_lost(path, gives_up):
 @pytest.mark.long
 @pytest.mark.nightly_except("async")
 async def test_failed_put_releases_the_lease(path, monkeypatch):
-    """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after the outage.
-    """
+    """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after an outage."""
     monkeypatch.setattr(calls, "RETRY_PAUSE_SECONDS", 0.05)
     async with path.scripted(
         timeout=0.2, cache_get={"hit": False, "lease": 5}, cache_put=NO_LEADER, cache_delete=NO_LEADER

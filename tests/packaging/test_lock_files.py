@@ -123,8 +123,10 @@ def test_all_lock_files_allow_the_same_files_of_a_package():
 LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?release/requirements/(\w+)\.txt")
 OURS = re.compile(r"--no-index --no-deps --no-build-isolation (--editable clients/python --editable \.|/src)")
 HARMLESS_FLAGS = (
-    "--quiet --disable-pip-version-check ", "--dest docker/wheels --python-version $$version ", " --no-compile",
-)  # fmt: skip
+    "--quiet --disable-pip-version-check ",
+    "--dest docker/wheels --python-version $$version ",
+    " --no-compile",
+)
 
 
 def installs(text: str) -> list[str]:

@@ -45,9 +45,14 @@ def paste(script: str, folder: Path, cluster: Cluster | None = None) -> str:
     (folder / "pasted.ps1").write_text(script, "utf-8")
     done = subprocess.run(
         ["pwsh", "-NoProfile", "-NonInteractive", "-File", "pasted.ps1"],
-        cwd=folder, env=environ, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8",
-        timeout=SCRIPT_SECONDS_MAX, check=False,
-    )  # fmt: skip
+        cwd=folder,
+        env=environ,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        encoding="utf-8",
+        timeout=SCRIPT_SECONDS_MAX,
+        check=False,
+    )
     assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
     return done.stdout
 

@@ -43,9 +43,12 @@ combined = pytest.mark.parametrize("cluster", ["combined"], indirect=True)
 
 def test_every_page_with_powershell_has_a_test_here():
     assert {*PAGES} == {
-        "README.md", "start/quickstart-windows.md", "start/experiments.md", "clients/http-clients.md",
+        "README.md",
+        "start/quickstart-windows.md",
+        "start/experiments.md",
+        "clients/http-clients.md",
         "clients/cli.md",
-    }  # fmt: skip
+    }
 
 
 def test_quickstart_prints_what_it_shows(cluster, tmp_path):
@@ -148,7 +151,7 @@ def test_pages_use_no_operator_that_version_5_lacks(tmp_path):
 @pytest.mark.skipif(not which("node"), reason="Node.js is not installed")
 def test_web_page_generates_working_commands(tmp_path):
     """Covers all kinds of quotes, non-ASCII letters, and a token in an environment variable."""
-    token, key, value = "a-token-of-a-script", "it's ‘A’ \"$x\" `n", {"Zoë": "ł\n", "n": 1}
+    token, key, value = "a-token-of-a-script", 'it\'s ‘A’ "$x" `n', {"Zoë": "ł\n", "n": 1}
     common = {"address": "http://127.0.0.1:8001", "hasToken": True}
     calls = [
         {"method": "POST", "path": "/cache/put", "body": {"key": key, "val": value}, **common},

@@ -80,9 +80,12 @@ def read_and_change_ttls(cache) -> None:
     assert [True, None, 0] == [cache.persist("count"), cache.ttl("count"), cache.ttl("nobody")]
     later = datetime.now(UTC) + timedelta(seconds=4_000)
     for change, argument, seconds in [
-        (cache.expire, 2_000, 2_000), (cache.pexpire, 3_000_000, 3_000), (cache.expire_at, later, 4_000),
-        (cache.touch, 5_000, 5_000), (cache.pexpire_at, later, 4_000),
-    ]:  # fmt: skip
+        (cache.expire, 2_000, 2_000),
+        (cache.pexpire, 3_000_000, 3_000),
+        (cache.expire_at, later, 4_000),
+        (cache.touch, 5_000, 5_000),
+        (cache.pexpire_at, later, 4_000),
+    ]:
         assert [True, False] == [change("count", argument), change("nobody", argument)]
         assert pytest.approx(seconds, abs=30) == cache.pttl("count") / 1_000
 

@@ -387,12 +387,32 @@ class Replica(RaftReplica):
     def status(self) -> NodeStatus:
         index = self.log.index
         return NodeStatus(
-            id=self.id, group=self.group, role=Role.LEADER if self.leads else Role.FOLLOWER, term=self.term, vote="",
-            leader=self.leader, first_index=1, last_index=index, durable_index=index if self.is_durable else 0,
-            commit_index=index, applied_index=index, voters=(), learners=(), elections=0, leader_changes=0,
-            rejected_messages=0, cluster_time_ms=self.log.time_ms, not_ready_reason="", connected=(), proposals=0,
-            reads=0, stalls=0, uptime_ms=0, log_bytes=0, snapshot_index=0,
-        )  # fmt: skip
+            id=self.id,
+            group=self.group,
+            role=Role.LEADER if self.leads else Role.FOLLOWER,
+            term=self.term,
+            vote="",
+            leader=self.leader,
+            first_index=1,
+            last_index=index,
+            durable_index=index if self.is_durable else 0,
+            commit_index=index,
+            applied_index=index,
+            voters=(),
+            learners=(),
+            elections=0,
+            leader_changes=0,
+            rejected_messages=0,
+            cluster_time_ms=self.log.time_ms,
+            not_ready_reason="",
+            connected=(),
+            proposals=0,
+            reads=0,
+            stalls=0,
+            uptime_ms=0,
+            log_bytes=0,
+            snapshot_index=0,
+        )
 
     def connected_peers(self) -> tuple[str, ...]:
         return tuple(each.id for each in self.log.nodes if each is not self and each.closed is None)

@@ -303,9 +303,7 @@ class CacheClient(Client):
             self.world.count("cache: lease")
             await self._fill(self._on_lease(key, asked_us, ttl_s, told, claim), ttl_s)
 
-    def _on_lease(
-        self, key: str, asked_us: int, ttl_s: float, told: dict[str, Any], claim: str | None
-    ) -> Lease:
+    def _on_lease(self, key: str, asked_us: int, ttl_s: float, told: dict[str, Any], claim: str | None) -> Lease:
         """Records a lease. Without an idempotency key (`claim`), it may be a lease that another caller of the node
         abandoned."""
         left_s = told["lease_expires_in_s"]

@@ -38,10 +38,17 @@ def cores() -> int:
 
 
 def report_campaign(
-    run_seed: Callable[[int], Outcome], seeds: range, *, common: Sequence[str], rare: Sequence[str] = (),
-    workers: int, coverage: bool, on_failure: Callable[[Outcome], None], seeds_per_process: int | None = None,
+    run_seed: Callable[[int], Outcome],
+    seeds: range,
+    *,
+    common: Sequence[str],
+    rare: Sequence[str] = (),
+    workers: int,
+    coverage: bool,
+    on_failure: Callable[[Outcome], None],
+    seeds_per_process: int | None = None,
     majority: tuple[str, str] | None = None,
-) -> int:  # fmt: skip
+) -> int:
     """Runs the seeds, prints a summary, and returns the exit code. `majority` names two coverage counters. The first
     must be more than half of their sum."""
     began, cover = time.monotonic(), Counter[str]()

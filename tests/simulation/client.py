@@ -176,9 +176,14 @@ class Client:
         """Hook that compares the response of a repeated request with the first response."""
 
     async def ask(
-        self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None,
+        self,
+        path: str,
+        body: dict[str, Any],
+        *,
+        wait_s: float = 0.0,
+        key: str | None = None,
         leaves_s: float | None = None,
-    ) -> dict[str, Any]:  # fmt: skip
+    ) -> dict[str, Any]:
         """Sends one attempt of a POST. Disconnects after `leaves_s`, if given. Raises `NotDone` or `Unknown`."""
         headers = {} if key is None else {"Idempotency-Key": key}
         options: dict[str, Any] = {"idempotency_key": key} if key else {}

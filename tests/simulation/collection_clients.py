@@ -251,10 +251,14 @@ class CollectionProbe(CollectionClient):
             await self._create_group()
             await self._ask(lambda: [(read, self._deed("read", key)) for key, (_, read) in COUNTERS.items()])
             *_, (taken, waiting, _, pending, entries) = await self._call(
-                ("MULTI",), ("LRANGE", "taken", 0, -1), ("LRANGE", "list", 0, -1),
+                ("MULTI",),
+                ("LRANGE", "taken", 0, -1),
+                ("LRANGE", "list", 0, -1),
                 ("XREADGROUP", "GROUP", "group", self.name, "STREAMS", "stream", ">"),
-                ("XPENDING", "stream", "group", "-", "+", 100_000), ("XRANGE", "stream", "-", "+"), ("EXEC",),
-            )  # fmt: skip
+                ("XPENDING", "stream", "group", "-", "+", 100_000),
+                ("XRANGE", "stream", "-", "+"),
+                ("EXEC",),
+            )
         except (NotDone, Unknown):
             return False
         jobs = {at: job.decode() for at, (_, job) in entries}

@@ -34,8 +34,10 @@ LOOK_S, LOOK_PAUSE_S = 0.1, 0.02
 LIVES = (0.3, 0.6)
 #: The possible changes for each kind of key. Keys of the kind "ttl" only expire.
 CHANGES: dict[str, tuple[str, ...]] = {
-    "key": ("write", "write", "remove", "swap"), "tagged": ("write", "invalidate"), "ttl": (),
-}  # fmt: skip
+    "key": ("write", "write", "remove", "swap"),
+    "tagged": ("write", "invalidate"),
+    "ttl": (),
+}
 #: Probability that the writer disconnects and retries.
 LEAVES = 0.4
 #: Events that happen while the partitioned node serves under its read lease.

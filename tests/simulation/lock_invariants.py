@@ -1,10 +1,10 @@
 """Invariants of the wait lists of locks. They hold under all faults and are checked every 20 ms.
 
-    cycles       the wait-for graph of all holders and waiters has no cycle
-    parts        an owner that waits for several locks holds none of them
-    dead nodes   the leader removes the waiters of a node that has died
-    responses    a request gets its response once its node has applied the decision
-    time         under one leader, cluster time advances at least as fast as the leader's clock, except in pauses
+cycles       the wait-for graph of all holders and waiters has no cycle
+parts        an owner that waits for several locks holds none of them
+dead nodes   the leader removes the waiters of a node that has died
+responses    a request gets its response once its node has applied the decision
+time         under one leader, cluster time advances at least as fast as the leader's clock, except in pauses
 """
 
 from __future__ import annotations

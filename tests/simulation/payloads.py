@@ -284,17 +284,26 @@ class PayloadChecks:
         files have different bytes for one key."""
         with ExitStack() as stack:
             for owner, name in (
-                (RaftNode, "start"), (Payloads, "use"), (Payloads, "free"), (Payloads, "check"),
-                (PayloadLoader, "load"), (consuming, "ask"), (PayloadCopy, "_attempt"),
-                (SnapshotReceiving, "_install"), (Payloads, "_write"), (keeper.PayloadKeeper, "give_up"),
-            ):  # fmt: skip
+                (RaftNode, "start"),
+                (Payloads, "use"),
+                (Payloads, "free"),
+                (Payloads, "check"),
+                (PayloadLoader, "load"),
+                (consuming, "ask"),
+                (PayloadCopy, "_attempt"),
+                (SnapshotReceiving, "_install"),
+                (Payloads, "_write"),
+                (keeper.PayloadKeeper, "give_up"),
+            ):
                 stack.enter_context(_wrapped(owner, name, getattr(self, "_" + name.lstrip("_"))))
             stack.enter_context(_wrapped(keeper.PayloadKeeper, "_free", self._free_later))
             for owner, name, counter in (
-                (PayloadVerifier, "_step", "verification step"), (PayloadCopy, "cancel", "copy abandoned"),
-                (snapshotting, "on_long_copy", "long copy"), (Payloads, "_remove", "file freed"),
+                (PayloadVerifier, "_step", "verification step"),
+                (PayloadCopy, "cancel", "copy abandoned"),
+                (snapshotting, "on_long_copy", "long copy"),
+                (Payloads, "_remove", "file freed"),
                 (snapshotting, "on_offered", "search of the own log"),
-            ):  # fmt: skip
+            ):
                 stack.enter_context(_wrapped(owner, name, self._counting(f"payloads: {counter}")))
             yield
 

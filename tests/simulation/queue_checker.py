@@ -274,9 +274,7 @@ class _Checker:
             over = [each for each in life.deliveries if each.receipt > again.receipt]
             over += life.pops
             over += [
-                each
-                for each in life.endings
-                if each.receipt == again.receipt and each.ok and each.kind != "extend"
+                each for each in life.endings if each.receipt == again.receipt and each.ok and each.kind != "extend"
             ]
             for each in over:
                 if each.told_us is not None and each.told_us < again.asked_us:

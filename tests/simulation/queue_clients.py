@@ -306,9 +306,15 @@ class QueueClient(Client):
         for each in messages:
             name = self._name_of(queue, each["msg_id"], each["payload"])
             delivery = Delivery(
-                name, each["msg_id"], queue, int(each["receipt"]), each["delivery"], visibility_s,
-                asked.asked_us, asked.told_us,
-            )  # fmt: skip
+                name,
+                each["msg_id"],
+                queue,
+                int(each["receipt"]),
+                each["delivery"],
+                visibility_s,
+                asked.asked_us,
+                asked.told_us,
+            )
             taken.append(delivery)
             self.held[delivery.receipt] = delivery
             self.world.count("queue: delivered" if delivery.number == 1 else "queue: delivered again")
@@ -337,9 +343,7 @@ class QueueClient(Client):
                 self.record.looks.append(EmptyReceive(queue, asked.asked_us, asked.told_us))
             return
         name = self._name_of(queue, told["msg_id"], told["item"])
-        self.record.pops.append(
-            Popped(name, told["msg_id"], queue, told["delivery"], asked.asked_us, asked.told_us)
-        )
+        self.record.pops.append(Popped(name, told["msg_id"], queue, told["delivery"], asked.asked_us, asked.told_us))
         self.world.count("queue: popped")
 
     def _note_untold(self, kind: str, queue: str, asked: RequestOutcome, wait_s: float) -> None:

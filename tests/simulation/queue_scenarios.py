@@ -286,8 +286,10 @@ def trials_of(producer: QueueClient) -> tuple[Trial, ...]:
 
 #: Trials on queues of their own, which the history does not record.
 OWN_QUEUE_TRIALS = (
-    returned_messages_keep_their_order, a_busy_consumer_passes_on_its_wake_up, an_unsent_delivery_is_requeued,
-)  # fmt: skip
+    returned_messages_keep_their_order,
+    a_busy_consumer_passes_on_its_wake_up,
+    an_unsent_delivery_is_requeued,
+)
 
 
 async def _drain(producer: QueueClient, queue: str) -> None:

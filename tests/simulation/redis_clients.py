@@ -209,9 +209,12 @@ class RedisCacheClient(CacheClient):
             raise NotDone from None
 
     async def _hear_all(
-        self, node: str, wire: RedisWire, commands: list[tuple[Any, ...]],
+        self,
+        node: str,
+        wire: RedisWire,
+        commands: list[tuple[Any, ...]],
         on_reply: Callable[[int, Any], None] = lambda position, reply: None,
-    ) -> list[Any]:  # fmt: skip
+    ) -> list[Any]:
         """Sends a pipeline and returns its replies. Raises `Unknown` if the connection closes too early."""
         told: list[Any] = []
         asked_us, loop = self.now_us, asyncio.get_running_loop()

@@ -167,9 +167,7 @@ class Register:
                 return None
         return Configuration((value, swapped & ~bit), spent & ~bit, owed)
 
-    def options(
-        self, at: int, number: int, configuration: Configuration, effort: StepBudget
-    ) -> list[Configuration]:
+    def options(self, at: int, number: int, configuration: Configuration, effort: StepBudget) -> list[Configuration]:
         """Returns all configurations in which the operation has happened by its return, with the most promising
         last.
 
@@ -231,9 +229,7 @@ class Register:
                 after = Configuration((result, swapped | bit), spent, owed & ~self._suits[result])
                 if not self._is_lost(at, value, after):
                     yield after
-            elif (
-                (wanted is None or result in wanted or swap == number) and not is_lost and result not in tried
-            ):
+            elif (wanted is None or result in wanted or swap == number) and not is_lost and result not in tried:
                 tried.add(result)
                 yield Configuration((result, swapped), spent | bit, owed & ~self._suits[result])
 

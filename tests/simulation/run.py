@@ -484,12 +484,19 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     world = run.world
     try:
         with (
-            captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
-            replicas_checked(run), large_commits_counted(world), frames_lost(run), fixed_version(), misjudged(run),
+            captured_logs(world),
+            virtual_keepalive(world),
+            planned_bounds(run.plan),
+            entries_counted(run),
+            replicas_checked(run),
+            large_commits_counted(world),
+            frames_lost(run),
+            fixed_version(),
+            misjudged(run),
             run.sharing.applied(),
             run.mixed.applied() if run.mixed else nullcontext(),
             run.payloads.applied() if run.payloads else nullcontext(),
-        ):  # fmt: skip
+        ):
             run.run()
             if not group:
                 run_lost_majority(run)

@@ -31,9 +31,13 @@ runpy.run_module("tests.simulation", run_name="__main__")
 
 def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("-m", "tests.simulation")) -> str:
     ended = subprocess.run(
-        [sys.executable, *program, *arguments.split()], cwd=Path(__file__).parents[2],
-        env={**os.environ, "PYTHONHASHSEED": hash_seed}, capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        [sys.executable, *program, *arguments.split()],
+        cwd=Path(__file__).parents[2],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
 

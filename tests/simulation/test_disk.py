@@ -94,9 +94,17 @@ def walk(files: Files, root: Path, seed: int) -> list[Any]:
             locks.pop(random.randrange(len(locks))).close()
             continue
         ways = (
-            files.create, files.open, files.open_readonly, files.lock, files.lock_shared, files.make_directory,
-            files.names, files.remove, files.sync_directory, lambda path, other=other: files.rename(path, other),
-        )  # fmt: skip
+            files.create,
+            files.open,
+            files.open_readonly,
+            files.lock,
+            files.lock_shared,
+            files.make_directory,
+            files.names,
+            files.remove,
+            files.sync_directory,
+            lambda path, other=other: files.rename(path, other),
+        )
         way, is_directory = random.choice(ways), isinstance(outcome(root, partial(files.names, path)), list)
         if way in (files.open_readonly, files.lock_shared) and is_directory:
             # Operating systems allow opening a directory like this, but nodes never do it.

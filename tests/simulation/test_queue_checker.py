@@ -104,8 +104,12 @@ BREAKS = [
     # A redriven message is requeued at the end of its message group
     (
         "another one of its group was under way",
-        ("put", "a", 1, 2, {"group": "g"}), ("put", "b", 3, 4, {"group": "g"}), ("redriven", 5, 6),
-        ("got", "b", 2, 7, 8, {"visibility_s": 1.0}), ("got", "a", 3, 10, 11), ("ended", "ack", 3, 12, 13),
+        ("put", "a", 1, 2, {"group": "g"}),
+        ("put", "b", 3, 4, {"group": "g"}),
+        ("redriven", 5, 6),
+        ("got", "b", 2, 7, 8, {"visibility_s": 1.0}),
+        ("got", "a", 3, 10, 11),
+        ("ended", "ack", 3, 12, 13),
         ("got", "b", 4, 14, 15, SECOND),
     ),
     # Every delivered message was enqueued once

@@ -72,11 +72,19 @@ def test_redis_commands_are_counted_on_each_path(world):
     redis(world, ("GET", "a"), ("GET", "a"), ("GET", "missing"), ("PING",), ("NO-SUCH",), ("NOR-THIS",))
 
     assert counted(world, "redis.") == {
-        "set done": 2, "incr refused": 1, "get done": 4, "ping done": 1, "unknown refused": 2,
-    }  # fmt: skip
+        "set done": 2,
+        "incr refused": 1,
+        "get done": 4,
+        "ping done": 1,
+        "unknown refused": 2,
+    }
     assert counted(world, "", "redis_commands_total") == {
-        "set ok": 2, "incr ERR": 1, "get ok": 4, "ping ok": 1, "unknown ERR": 2,
-    }  # fmt: skip
+        "set ok": 2,
+        "incr ERR": 1,
+        "get ok": 4,
+        "ping ok": 1,
+        "unknown ERR": 2,
+    }
     assert counted(world, "redis.", "mufakat_request_seconds_count")["get"] == 4
     assert counted(world, "redis.", "mufakat_request_seconds_sum")["set"] > 0
     assert (total(world, "cache.requests_per_s"), total(world, "cache.refused_per_s")) == (10, 0)
@@ -148,9 +156,12 @@ def test_sqs_requests_are_counted_by_action(world, as_form):
     assert sqs(world, "SendMessage", as_form=as_form, MessageBody="late", **QUEUE) == 503
 
     assert counted(world, "sqs.") == {
-        "CreateQueue done": 1, "SendMessage done": 1, "SendMessage refused": 1, "SendMessage failed": 1,
+        "CreateQueue done": 1,
+        "SendMessage done": 1,
+        "SendMessage refused": 1,
+        "SendMessage failed": 1,
         "unknown refused": 1,
-    }  # fmt: skip
+    }
     assert counted(world, "queue.") == {}
     assert (total(world, "queue.requests_per_s"), total(world, "queue.refused_per_s")) == (5, 1)
 

@@ -17,8 +17,10 @@ from tests.simulation.redis_world import connect
 pytestmark = pytest.mark.long
 
 SETTINGS = {
-    "MUFAKAT_REDIS_PORT": str(REDIS_PORT), "MUFAKAT_SNAPSHOT_ENTRIES": "20", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0",
-}  # fmt: skip
+    "MUFAKAT_REDIS_PORT": str(REDIS_PORT),
+    "MUFAKAT_SNAPSHOT_ENTRIES": "20",
+    "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0",
+}
 #: Each request has a text that its response must contain. A response from an empty state lacks that text.
 READS = [
     ("POST", "/cache/get", {"key": "kept"}, "precious"),

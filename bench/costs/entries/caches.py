@@ -189,7 +189,8 @@ CASES = (
     Case("count where lines of 16 tags are evicted", (Incr,), partial(evict, Incr("k", 1, "n1"))),
     Case("write 1,000 lines of 16 tags where lines are swept", (PutMany,), partial(sweep, PutMany(tagged(0), "n1"))),
     Case(
-        "commit 1,000 such lines where lines are swept", (ConditionalWrite,),
+        "commit 1,000 such lines where lines are swept",
+        (ConditionalWrite,),
         partial(sweep, ConditionalWrite((), changes(), "n1")),
     ),
     Case("write 1,000 lines of 16 tags where others are evicted", (PutMany,), write_where_evicted),

@@ -20,9 +20,7 @@ PAYLOAD = b'"%b"' % (b"x" * 1_000_000)
 def schedule_of(number: int, queue: str, every_ms: int = MINUTE_MS, payload: bytes = b"1") -> Schedule:
     """Returns a schedule whose messages have a delay and a time to live."""
     name = f"schedule-{number}"
-    return Schedule(
-        name, queue, payload, 0, 1_000, MINUTE_MS, "", "UTC", every_ms, "all", NOW_MS, NOW_MS + every_ms
-    )
+    return Schedule(name, queue, payload, 0, 1_000, MINUTE_MS, "", "UTC", every_ms, "all", NOW_MS, NOW_MS + every_ms)
 
 
 def full(queues: int, every_ms: int = MINUTE_MS) -> Group:

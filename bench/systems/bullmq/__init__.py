@@ -54,8 +54,10 @@ def _run(program: str, *arguments: object) -> str:
     done = subprocess.run(
         ["node", Path(__file__).with_name(program), *map(str, arguments)],
         env={**os.environ, "NODE_PATH": str(_FOLDER / "node_modules")},
-        capture_output=True, text=True, timeout=RUN_SECONDS_MAX,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=RUN_SECONDS_MAX,
+    )
     if done.returncode:
         raise Refused(f"{program} failed: {done.stderr.strip()}")
     return done.stdout

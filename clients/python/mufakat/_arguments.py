@@ -66,9 +66,7 @@ def key_of(value: str | None) -> str | None:
         TypeError: the key is not a string.
         ValueError: the cluster would reject the key.
     """
-    if value is not None and not (
-        0 < len(text(value, "key")) <= KEY_MAX and value.isascii() and value.isprintable()
-    ):
+    if value is not None and not (0 < len(text(value, "key")) <= KEY_MAX and value.isascii() and value.isprintable()):
         raise ValueError(
             f"`key` is {value!r}, but must have 1 to {KEY_MAX} printable ASCII characters. "
             "Escape it with `urllib.parse.quote`, or shorten it with `hashlib`."

@@ -217,9 +217,7 @@ class Cache:
         more = {} if if_version is None else {"if_version": if_version}
         return bool((await self._ask("cache.delete", {"key": self._name(key), **more}))["deleted"])
 
-    async def incr(
-        self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None
-    ) -> int:
+    async def incr(self, key: str, by: int = 1, *, ttl: float | None = None, initial_ttl: float | None = None) -> int:
         """Adds `by` to a counter and returns the new value. An absent key counts as 0.
 
         Args:

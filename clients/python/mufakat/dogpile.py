@@ -170,9 +170,7 @@ class _Computing:
 class _Mutex(CacheMutex):
     """A best-effort cluster lock for one key. Threads share it, and any thread may release it."""
 
-    def __init__(
-        self, client: Client, portal: Portal, computing: list[_Computing], name: str, ttl: float
-    ) -> None:
+    def __init__(self, client: Client, portal: Portal, computing: list[_Computing], name: str, ttl: float) -> None:
         self._client = client
         self._portal = portal
         self._computing = computing

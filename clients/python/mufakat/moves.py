@@ -86,6 +86,14 @@ class Moving:
 
 def _move(row: dict[str, Any]) -> Move:
     return Move(
-        row["move_id"], row["queue"], row["to"], row["per_second"], datetime.fromisoformat(row["began"]),
-        row["count"], row["moved"], row["state"], row.get("trouble"), row.get("blocked", False),
-    )  # fmt: skip
+        row["move_id"],
+        row["queue"],
+        row["to"],
+        row["per_second"],
+        datetime.fromisoformat(row["began"]),
+        row["count"],
+        row["moved"],
+        row["state"],
+        row.get("trouble"),
+        row.get("blocked", False),
+    )

@@ -85,9 +85,16 @@ class Queue(Administering, Scheduling, Moving):
             The id of the new message, or of the existing message with the same `dedup_id`.
         """
         draft = self.draft(
-            payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
+            payload,
+            delay=delay,
+            at=at,
+            priority=priority,
+            ttl=ttl,
+            group=group,
+            dedup_id=dedup_id,
+            dedup=dedup,
             headers=headers,
-        )  # fmt: skip
+        )
         return self._sent_id(await self.client.calls.ask("queue.push", draft.body, key=key_of(key)))
 
     def _sent_id(self, answer: Mapping[str, Any]) -> str:

@@ -118,12 +118,22 @@ class Scheduling:
 
 def _schedule(fields: dict[str, Any]) -> Schedule:
     return Schedule(
-        fields["name"], fields["queue"], fields["payload"], fields["cron"], fields["zone"], fields["every"],
-        _moment(fields["next_due"]), _moment(fields["last_due"]), fields["last_outcome"],
-        fields["fired_total"], fields["refused_total"],
+        fields["name"],
+        fields["queue"],
+        fields["payload"],
+        fields["cron"],
+        fields["zone"],
+        fields["every"],
+        _moment(fields["next_due"]),
+        _moment(fields["last_due"]),
+        fields["last_outcome"],
+        fields["fired_total"],
+        fields["refused_total"],
         # Older servers do not send these fields.
-        fields.get("skipped_total", 0), fields.get("group"), fields.get("dedup_id"),
-    )  # fmt: skip
+        fields.get("skipped_total", 0),
+        fields.get("group"),
+        fields.get("dedup_id"),
+    )
 
 
 def _moment(fields: str | None) -> datetime | None:

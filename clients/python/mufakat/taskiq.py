@@ -194,9 +194,13 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
     """
 
     def __init__(
-        self, addresses: str | Sequence[str], *, ttl: float = RESULT_SECONDS, token: str | None = None,
+        self,
+        addresses: str | Sequence[str],
+        *,
+        ttl: float = RESULT_SECONDS,
+        token: str | None = None,
         prefix: str = "",
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._client = connect(addresses, token=token)
         self._results = self._client.cache(prefix=f"{prefix}taskiq:result:")
         self._progress = self._client.cache(prefix=f"{prefix}taskiq:progress:")

@@ -119,9 +119,11 @@ def incr_command(
 
 @command.command("eviction")
 @click.argument(
-    "policy", required=False, metavar="[POLICY]",
+    "policy",
+    required=False,
+    metavar="[POLICY]",
     type=click.Choice(["volatile-first", "noeviction", "volatile-lru", "allkeys-lru"]),
-)  # fmt: skip
+)
 @with_cluster_and_json
 def eviction_command(cluster: Cluster, policy: str | None) -> None:
     """Print what a full cache evicts, or set this POLICY for the whole cluster.

@@ -26,10 +26,19 @@ GROUP = "mufakat.commands"
 #: Maps command names from other systems to ours, for "Did you mean" hints that a spelling match would miss.
 _FOREIGN_NAMES = {
     "lock": {"lock": "acquire", "unlock": "release"},
-    "queue": {"publish": "send", "push": "send", "enq": "send", "get": "receive", "pop": "receive", "deq": "receive",
-              "consume": "run", "create": "set", "config": "set"},
+    "queue": {
+        "publish": "send",
+        "push": "send",
+        "enq": "send",
+        "get": "receive",
+        "pop": "receive",
+        "deq": "receive",
+        "consume": "run",
+        "create": "set",
+        "config": "set",
+    },
     "cache": {"set": "put", "keys": "lines"},
-}  # fmt: skip
+}
 
 _SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
 _SERVER = f"The cluster commands (up, serve and more) require {SERVER_HINT}"
@@ -141,9 +150,13 @@ class AllCommands(click.CommandCollection):
 
     def __init__(self, server: click.Group | None) -> None:
         version = click.Option(
-            ["--version"], is_flag=True, expose_value=False, is_eager=True, callback=_print_versions,
+            ["--version"],
+            is_flag=True,
+            expose_value=False,
+            is_eager=True,
+            callback=_print_versions,
             help="Show the version.",
-        )  # fmt: skip
+        )
         sources: list[click.Group] = [DATA] if server is None else [DATA, server]
         super().__init__(
             "mufakat",

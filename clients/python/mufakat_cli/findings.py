@@ -380,11 +380,12 @@ def _limits(responses: NodeResponses, queues: Sequence[Mapping[str, Any]]) -> It
     """Yields one finding per limit, although several nodes report it."""
     high = {
         (group, name): limit
-        for response in responses.values() if isinstance(response, dict)
+        for response in responses.values()
+        if isinstance(response, dict)
         for group, limits in response["groups"].items()
         for name, limit in {**limits, **response.get("fixed", {}).get(group, {})}.items()
         if limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"] and not limit.get("follows")
-    }  # fmt: skip
+    }
     for (group, name), limit in high.items():
         when_full = limit.get("when_full", "rejects" if name in OLDER_REJECTING_LIMITS.get(group, ()) else None)
         if when_full in WHEN_FULL:
@@ -406,9 +407,11 @@ def _full_queues(queues: Iterable[Mapping[str, Any]], limits: NodeResponses) -> 
     # An unset `max_bytes` shows a limit of the group. `_limits` reports that one, with the right advice.
     of_group = {
         ("max_bytes", limit["value"])
-        for response in limits.values() if isinstance(response, dict)
-        for name, limit in response["groups"].get("queue", {}).items() if name in ("disk_bytes_max", "bytes_max")
-    }  # fmt: skip
+        for response in limits.values()
+        if isinstance(response, dict)
+        for name, limit in response["groups"].get("queue", {}).items()
+        if name in ("disk_bytes_max", "bytes_max")
+    }
     for queue in queues:
         used = {
             "max_messages": queue["ready"] + queue["in_flight"] + queue["delayed"],

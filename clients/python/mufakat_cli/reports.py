@@ -226,9 +226,17 @@ def status_cells(membership: str, state: GroupReport | None) -> tuple[object, ..
 
 
 def status_of_node(
-    node_id: str, report: NodeReport | None, memberships: Mapping[str, str], *, address: str | None, pid: int | None,
-    state: str, reasons: Mapping[str, str], sick: SickReport | None, exit: Mapping[str, Any] | None = None,
-) -> dict[str, Any]:  # fmt: skip
+    node_id: str,
+    report: NodeReport | None,
+    memberships: Mapping[str, str],
+    *,
+    address: str | None,
+    pid: int | None,
+    state: str,
+    reasons: Mapping[str, str],
+    sick: SickReport | None,
+    exit: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:
     """Returns one item of `nodes` in `mufakat status --json`. `memberships` has a key for each group of the node.
 
     `role`, `term` and `leader` refer to the node's first group, and are null if the node does not respond. The

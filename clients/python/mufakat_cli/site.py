@@ -196,10 +196,7 @@ class Site:
                 self.clocks.setdefault(node, ClockOffset()).add(sent_s, response.body["now"], time.time())
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
-        return [
-            each.body if each.status == 200 else f"returns an error: {each.body['detail']}"
-            for each in answers
-        ]
+        return [each.body if each.status == 200 else f"returns an error: {each.body['detail']}" for each in answers]
 
     async def _open_gateway(self) -> WebSocketLink:
         """Returns the stream to the gateway, and connects to a new gateway if necessary."""

@@ -203,7 +203,7 @@ def _read(given: str, bytes_max: int = BYTES_MAX, advice: str = "no value can be
             return _text_of(file, given[1:], bytes_max, advice)
     except OSError as error:
         raise click.BadParameter(
-            f'{given[1:]}: {error.strerror}. (To pass a text that begins with @, write it as JSON: \'"{given}"\'.)'
+            f"{given[1:]}: {error.strerror}. (To pass a text that begins with @, write it as JSON: '\"{given}\"'.)"
         ) from None
 
 

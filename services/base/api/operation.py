@@ -171,39 +171,79 @@ class Operations:
         return self._rows[name]
 
     def answers(
-        self, name: str, at: Path, *, example: Mapping[str, Any] = MappingProxyType({}),
-        refuses: Iterable[str] = (), right: Right | None = None, has_head: bool = True,
-        media_types: Iterable[str] = (), is_audited: bool = True, names: Names | None = None,
+        self,
+        name: str,
+        at: Path,
+        *,
+        example: Mapping[str, Any] = MappingProxyType({}),
+        refuses: Iterable[str] = (),
+        right: Right | None = None,
+        has_head: bool = True,
+        media_types: Iterable[str] = (),
+        is_audited: bool = True,
+        names: Names | None = None,
         at_once: AtOnce | None = None,
-    ) -> Callable[[Answering], Answering]:  # fmt: skip
+    ) -> Callable[[Answering], Answering]:
         """Registers a coroutine as an operation with one response. `right` defaults to `default_role` of the
         method. Set `media_types` if the operation can return a `Text`."""
         return self._row(
-            name, at, Kind.ANSWER, example, refuses, right, has_head=has_head, media_types=media_types,
-            is_audited=is_audited, names=names, at_once=at_once,
-        )  # fmt: skip
+            name,
+            at,
+            Kind.ANSWER,
+            example,
+            refuses,
+            right,
+            has_head=has_head,
+            media_types=media_types,
+            is_audited=is_audited,
+            names=names,
+            at_once=at_once,
+        )
 
     def events(
-        self, name: str, at: Path, *, of: Mapping[str, type[Struct]], example: Mapping[str, Any],
-        refuses: Iterable[str] = (), right: Right | None = None, names: Names | None = None,
-    ) -> Callable[[Streaming], Streaming]:  # fmt: skip
+        self,
+        name: str,
+        at: Path,
+        *,
+        of: Mapping[str, type[Struct]],
+        example: Mapping[str, Any],
+        refuses: Iterable[str] = (),
+        right: Right | None = None,
+        names: Names | None = None,
+    ) -> Callable[[Streaming], Streaming]:
         """Registers an async generator as a streaming operation. If the operation has an HTTP path, its body needs
         the field `since`: the cursor after which a reconnecting client resumes."""
         return self._row(name, at, Kind.EVENTS, example, refuses, right, events=of, names=names)
 
     def file(
-        self, name: str, at: Path, *, media_type: str, example: Mapping[str, Any], refuses: Iterable[str] = (),
+        self,
+        name: str,
+        at: Path,
+        *,
+        media_type: str,
+        example: Mapping[str, Any],
+        refuses: Iterable[str] = (),
         right: Right | None = None,
-    ) -> Callable[[Streaming], Streaming]:  # fmt: skip
+    ) -> Callable[[Streaming], Streaming]:
         """Registers an async generator as an operation that sends a file."""
         return self._row(name, at, Kind.FILE, example, refuses, right, media_types=(media_type,))
 
     def _row(
-        self, name: str, at: Path, kind: Kind, example: Mapping[str, Any], refuses: Iterable[str],
-        right: Right | None = None, *, has_head: bool = False, media_types: Iterable[str] = (),
-        events: Mapping[str, type[Struct]] = MappingProxyType({}), is_audited: bool = True,
-        names: Names | None = None, at_once: AtOnce | None = None,
-    ) -> Callable[[Any], Any]:  # fmt: skip
+        self,
+        name: str,
+        at: Path,
+        kind: Kind,
+        example: Mapping[str, Any],
+        refuses: Iterable[str],
+        right: Right | None = None,
+        *,
+        has_head: bool = False,
+        media_types: Iterable[str] = (),
+        events: Mapping[str, type[Struct]] = MappingProxyType({}),
+        is_audited: bool = True,
+        names: Names | None = None,
+        at_once: AtOnce | None = None,
+    ) -> Callable[[Any], Any]:
         def add(carry_out: Any) -> Any:
             assert name not in self._rows, f"the operation {name} is registered twice"
             hints = get_type_hints(carry_out)

@@ -15,9 +15,7 @@ from .space.guard import SpaceGuard
 logger = get_logger("services.node.data_watch")
 
 
-def log_recovery(
-    group: str, directory: Path, recovered: Recovered, metrics: Metrics, *, files: Files
-) -> None:
+def log_recovery(group: str, directory: Path, recovered: Recovered, metrics: Metrics, *, files: Files) -> None:
     """Logs the damage that the storage layer tolerated at startup: a bad snapshot or a torn last write."""
     if recovered.damaged_snapshot:
         aside = directory / (recovered.damaged_snapshot + DAMAGED_SUFFIX)

@@ -167,9 +167,12 @@ class IncomingRestores:
         arguments = (incoming.file, "--data-dir", incoming.folder, "--cluster", cluster, "--life", incoming.life)
         try:
             child = await asyncio.create_subprocess_exec(
-                *_RESTORE_COMMAND, *arguments, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.DEVNULL,
+                *_RESTORE_COMMAND,
+                *arguments,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.DEVNULL,
                 stderr=asyncio.subprocess.PIPE,
-            )  # fmt: skip
+            )
             try:
                 _, errors = await child.communicate()
             except asyncio.CancelledError:

@@ -16,8 +16,11 @@ def log_slow_entry(group: str, entry: Entry, seconds: float, *, is_loading: bool
         return
     logger.warning(
         "an entry took long to apply",
-        group=group, index=entry.index, command=command_in(entry), ms=round(seconds * 1000),
-    )  # fmt: skip
+        group=group,
+        index=entry.index,
+        command=command_in(entry),
+        ms=round(seconds * 1000),
+    )
 
 
 def command_in(entry: Entry) -> str:

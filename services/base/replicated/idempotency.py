@@ -29,20 +29,33 @@ RECENT_BYTES_MIN = 6 << 20
 #: Every group has these limits.
 LIMITS = (
     Limit(
-        "idempotency_keys_max", 100_000, 1, 10_000_000,
-        "Number of recent idempotency keys. Above this limit, the oldest move to the archive.", "evicts",
+        "idempotency_keys_max",
+        100_000,
+        1,
+        10_000_000,
+        "Number of recent idempotency keys. Above this limit, the oldest move to the archive.",
+        "evicts",
     ),
     Limit(
-        "idempotency_bytes_max", 64 << 20, RECENT_BYTES_MIN, 1 << 40,
+        "idempotency_bytes_max",
+        64 << 20,
+        RECENT_BYTES_MIN,
+        1 << 40,
         "Bytes of recent idempotency keys and their responses, plus 400 for each. Above this limit, the oldest move "
-        "to the archive.", "evicts",
+        "to the archive.",
+        "evicts",
     ),
     Limit(
-        "idempotency_archive_bytes_max", 512 << 20, 0, 1 << 33,
+        "idempotency_archive_bytes_max",
+        512 << 20,
+        0,
+        1 << 33,
         "Bytes of archived idempotency keys: the responses, plus 65 for each. Above this limit, keys are forgotten "
-        "early, automatic keys first.", "forgets", ARCHIVE_SINCE,
+        "early, automatic keys first.",
+        "forgets",
+        ARCHIVE_SINCE,
     ),
-)  # fmt: skip
+)
 #: A larger response is replaced by a placeholder. The largest real response, a popped queue message, fits.
 ANSWER_BYTES_MAX = 5 << 20
 #: Maximum number of expired rows that are removed when one command is applied.

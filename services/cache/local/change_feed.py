@@ -356,9 +356,7 @@ class Changes:
             watcher.end(error)
 
 
-def _changes(
-    number: int, transitions: Sequence[Transition], is_watched: Callable[[str], bool]
-) -> Iterator[Change]:
+def _changes(number: int, transitions: Sequence[Transition], is_watched: Callable[[str], bool]) -> Iterator[Change]:
     """Yields the watched changes of a run of transitions. `number` is the change number of the first transition."""
     for ordinal, transition in enumerate(transitions, number):
         if is_watched(transition.key):

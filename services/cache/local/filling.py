@@ -185,9 +185,15 @@ class FillCoordinator:
         return lease is not None and lease.claim == claim
 
     async def read(
-        self, key: str, *, lease_ms: int, wait_s: float, claim: str = "", deadline_ms: int = 0,
+        self,
+        key: str,
+        *,
+        lease_ms: int,
+        wait_s: float,
+        claim: str = "",
+        deadline_ms: int = 0,
         fill: int | None = None,
-    ) -> FillResult:  # fmt: skip
+    ) -> FillResult:
         """Reads `key`, and takes its fill lease or waits if the key is missing.
 
         The result is the value, or has the field `lease` (this caller must compute the value), or has `filling`
@@ -386,9 +392,7 @@ class FillCoordinator:
             else:
                 caller.settle({**filling, "expired": True} if caller.fill in self._expired else filling)
 
-    def _pass_lease(
-        self, key: str, token: int, claim: str, result: FillResult, callers: tuple[Caller, ...]
-    ) -> None:
+    def _pass_lease(self, key: str, token: int, claim: str, result: FillResult, callers: tuple[Caller, ...]) -> None:
         """Passes the lease to all callers with this claim. If `claim` is empty, only one such caller gets it."""
         given = self._held_leases.get(key)
         if given is None or given.token != token:

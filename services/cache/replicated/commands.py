@@ -37,9 +37,7 @@ LEASE_MS_MAX = 300_000
 LEASE_MS_DEFAULT = 10_000
 
 #: `(key, value, ttl_ms, if_version)` of one write, followed by its tags if it has any.
-PutItem = (
-    tuple[str, bytes, int | None, int | None] | tuple[str, bytes, int | None, int | None, tuple[str, ...]]
-)
+PutItem = tuple[str, bytes, int | None, int | None] | tuple[str, bytes, int | None, int | None, tuple[str, ...]]
 
 #: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `ConditionalWrite`. A `value` of None removes the line.
 #: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.

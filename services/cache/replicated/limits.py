@@ -17,16 +17,27 @@ ELEMENT_OVERHEAD_BYTES = 12
 
 LIMITS = (
     Limit(
-        "lines_max", 1_000_000, 1, 100_000_000,
-        "Cache lines. Adding more evicts the least recently used line that the policy allows.", "evicts",
+        "lines_max",
+        1_000_000,
+        1,
+        100_000_000,
+        "Cache lines. Adding more evicts the least recently used line that the policy allows.",
+        "evicts",
     ),
     Limit(
-        "bytes_max", 256 << 20, 1 << 20, 1 << 40,
+        "bytes_max",
+        256 << 20,
+        1 << 20,
+        1 << 40,
         "Bytes of keys, values and tags, plus 350 per line, 64 per tag on a line, 640 per distinct tag, 200 per "
-        "Redis collection and 12 per element.", "evicts",
+        "Redis collection and 12 per element.",
+        "evicts",
     ),
     Limit(
-        "fill_leases_max", 100_000, 0, 10_000_000,
+        "fill_leases_max",
+        100_000,
+        0,
+        10_000_000,
         "Fill leases of missing keys. A lease counts once more for each KiB of its key.",
     ),
-)  # fmt: skip
+)

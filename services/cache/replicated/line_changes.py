@@ -69,9 +69,18 @@ def write(store: LineStore, context: ApplyContext, written: Iterable[Written], n
             tags = store.tags.add(index, key, tags)
             _spend_on_tags(store, context, tags)
         line = Line(
-            key, new.value, index, index, expires_at, sweep_at, shared, tags, new.date_ms, new.is_lock,
+            key,
+            new.value,
+            index,
+            index,
+            expires_at,
+            sweep_at,
+            shared,
+            tags,
+            new.date_ms,
+            new.is_lock,
             new.category,
-        )  # fmt: skip
+        )
         lines.put(line, old)
         shared.lines += 1
         transitions.append(Transition(key, "write", version_before, index, before, after, index, time_ms))
@@ -99,8 +108,8 @@ def touch(store: LineStore, context: ApplyContext, line: Line, node: str | None)
     if after is not before:
         before.lines -= 1
         after.lines += 1
-        _emit(store,
-            context, [Transition(key, "fill", version, version, before, after, context.index, context.time_ms)]
+        _emit(
+            store, context, [Transition(key, "fill", version, version, before, after, context.index, context.time_ms)]
         )
     return line
 

@@ -45,9 +45,7 @@ def snapshot(store: LineStore, version: int) -> Iterator[list[Any]]:
     if store.sharers.nodes:
         head.append(["sharers", *store.sharers.nodes])
     head += [["dead", tag, index] for tag, index in store.tags.dead()]
-    kept = chain(
-        store.sender_results.rows(), store.removals.rows(), store.scripts.rows(), store.fill_leases.rows()
-    )
+    kept = chain(store.sender_results.rows(), store.removals.rows(), store.scripts.rows(), store.fill_leases.rows())
     kept = chain(kept, store.subscriptions.rows(), store.uploads.rows(), store.replies.rows())
     kept = chain(kept, () if store.large is None else store.large.rows())
     return chain(head, kept, encoder.directory_rows(), lines, pinned)

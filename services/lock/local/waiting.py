@@ -135,9 +135,12 @@ class LockWaits:
         )
         #: The cancellations of the requests that this node has given up.
         self._refusals: Cancellations[CancelledRequest] = Cancellations(
-            node, lambda requests: _cancel_all(requests, keep_place_ms(node)), _cancel_one, background,
+            node,
+            lambda requests: _cancel_all(requests, keep_place_ms(node)),
+            _cancel_one,
+            background,
             size_of=lambda request: len(request.keys),
-        )  # fmt: skip
+        )
         #: Number of pauses of at least `FROZEN_MS`.
         self._freezes = 0
         node.subscribe(PAUSED_TOPIC, self._on_paused)
@@ -179,9 +182,7 @@ class LockWaits:
         call.undo = partial(self._cancel, command)
         return result
 
-    async def _retry_until_decided(
-        self, call: Call, wait: Wait, asked: Acquire | AcquireMany
-    ) -> AcquireResult:
+    async def _retry_until_decided(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> AcquireResult:
         loop = asyncio.get_running_loop()
         until = loop.time() + asked.wait_ms / 1000
         unknown: OutcomeUnknown | None = None

@@ -147,8 +147,11 @@ class GraphBuilder:
         self.left_out = self.left_out or len(edges) < lock.holder_count + lock.queue_length
         self._edges += edges
         self._locks[key] = {
-            "kind": "lock", "name": key, "holder_count": lock.holder_count, "queue_length": lock.queue_length
-        }  # fmt: skip
+            "kind": "lock",
+            "name": key,
+            "holder_count": lock.holder_count,
+            "queue_length": lock.queue_length,
+        }
         found = dict.fromkeys(edge["owner"] for edge in edges if edge["owner"] not in self._owners)
         self._owners |= {owner: {"kind": "owner", "name": owner} for owner in found}
         return list(found)
@@ -176,17 +179,25 @@ def _holds(lock: Lock, reached_by: str) -> list[Hold]:
 
 def _hold_edge(hold: Hold) -> EdgeRow:
     edge: EdgeRow = {
-        "owner": hold.owner, "key": hold.key, "relation": "holds", "mode": MODES[hold.exclusive],
-        "token": hold.token, "expires_ms": hold.expires_ms,
-    }  # fmt: skip
+        "owner": hold.owner,
+        "key": hold.key,
+        "relation": "holds",
+        "mode": MODES[hold.exclusive],
+        "token": hold.token,
+        "expires_ms": hold.expires_ms,
+    }
     queries.add_slots(edge, hold)
     return edge
 
 
 def _wait_edge(position: int, waiter: Waiter) -> EdgeRow:
     edge: EdgeRow = {
-        "owner": waiter.owner, "key": waiter.key, "relation": "waits", "mode": MODES[waiter.exclusive],
-        "place": position, "deadline_ms": max(listener.deadline_ms for listener in waiter.listeners),
-    }  # fmt: skip
+        "owner": waiter.owner,
+        "key": waiter.key,
+        "relation": "waits",
+        "mode": MODES[waiter.exclusive],
+        "place": position,
+        "deadline_ms": max(listener.deadline_ms for listener in waiter.listeners),
+    }
     queries.add_slots(edge, waiter)
     return edge

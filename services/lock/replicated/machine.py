@@ -92,16 +92,18 @@ class LockMachine:
         self.limits = self.state.limits
         self._tables = self.state.tables
         self._on_changed: Callable[[str, Holding], None] = lambda key, holding: None
-        self._handlers = dict((
-            Acquire.handled_by(self._acquire),
-            AcquireMany.handled_by(self._acquire_many),
-            Release.handled_by(self._release),
-            Renew.handled_by(self._renew),
-            ForceRelease.handled_by(self._force_release),
-            CancelWait.handled_by(self._cancel_wait),
-            CancelWaits.handled_by(self._cancel_waits),
-            DropWaiters.handled_by(self._drop_waiters),
-        ))  # fmt: skip
+        self._handlers = dict(
+            (
+                Acquire.handled_by(self._acquire),
+                AcquireMany.handled_by(self._acquire_many),
+                Release.handled_by(self._release),
+                Renew.handled_by(self._renew),
+                ForceRelease.handled_by(self._force_release),
+                CancelWait.handled_by(self._cancel_wait),
+                CancelWaits.handled_by(self._cancel_waits),
+                DropWaiters.handled_by(self._drop_waiters),
+            )
+        )
 
     def command_types(self) -> Iterable[type[Command]]:
         return self._handlers

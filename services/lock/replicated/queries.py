@@ -204,9 +204,15 @@ def verdict(hold: Hold | None, lock: Lock | None, key: str, token: int) -> Valid
     """
     if hold is not None and hold.key == key:
         result: ValidateResult = {
-            "ok": True, "valid": True, "key": key, "owner": hold.owner, "mode": MODES[hold.exclusive],
-            "node": hold.node, "token": hold.token, "expires_ms": hold.expires_ms,
-        }  # fmt: skip
+            "ok": True,
+            "valid": True,
+            "key": key,
+            "owner": hold.owner,
+            "mode": MODES[hold.exclusive],
+            "node": hold.node,
+            "token": hold.token,
+            "expires_ms": hold.expires_ms,
+        }
         add_slots(result, hold)
         if hold.value:
             result["value"] = hold.value

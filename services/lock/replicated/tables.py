@@ -131,9 +131,19 @@ class LockTables:
         token = self._last_token = self._last_token + 1
         expires_ms = None if asked.ttl_ms is None else self.time_ms + asked.ttl_ms
         hold = Hold(
-            token, asked.key, asked.owner, asked.exclusive, intern(asked.node), expires_ms, waiter, unheard,
-            asked.period, asked.slots, asked.take, asked.value,
-        )  # fmt: skip
+            token,
+            asked.key,
+            asked.owner,
+            asked.exclusive,
+            intern(asked.node),
+            expires_ms,
+            waiter,
+            unheard,
+            asked.period,
+            asked.slots,
+            asked.take,
+            asked.value,
+        )
         self._index_hold(hold)
         return hold
 

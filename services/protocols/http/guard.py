@@ -63,9 +63,13 @@ class Guard:
     """
 
     def __init__(
-        self, settings: Settings, tokens: Tokens, table: Table, pages: Collection[str] = (),
+        self,
+        settings: Settings,
+        tokens: Tokens,
+        table: Table,
+        pages: Collection[str] = (),
         self_checking: Collection[str] = (),
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._table = table
         self._pages = frozenset(pages)
         self._self_checking = frozenset(self_checking)

@@ -80,9 +80,14 @@ class HttpCall(Call[MachineT]):
     __slots__ = ("_connection", "_headers", "_method")
 
     def __init__(
-        self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str],
-        connection: RequestHandler, needed: Right,
-    ) -> None:  # fmt: skip
+        self,
+        context: NodeContext,
+        group: str,
+        method: str,
+        headers: CIMultiDictProxy[str],
+        connection: RequestHandler,
+        needed: Right,
+    ) -> None:
         token = None
         if context.tokens.are_required:
             token = token_of(headers, context.tokens)

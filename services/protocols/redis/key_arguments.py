@@ -56,28 +56,30 @@ MOVABLE: dict[str, Callable[[Arguments], Sequence[int]]] = {
 
 #: The flags of the first key, and after a comma those of the other keys if they differ. An unlisted command has
 #: `RO access` if it only reads, and otherwise `RW access update`.
-_FLAGS = _by_name({
-    "RO": "exists hexists hlen hstrlen llen memory object scard sismember strlen touch type watch xlen zcard",
-    "RO access": "xreadgroup",
-    "RO access,OW update": "copy georadius georadiusbymember sort",
-    "RM delete": "del unlink",
-    "OW insert": "msetnx setnx",
-    "OW update": "mset psetex restore restore-asking set setex",
-    "OW update,RO access": "bitop geosearchstore sdiffstore sinterstore sunionstore zdiffstore zinterstore "
-    "zrangestore zunionstore",
-    "RW access": "pfcount",
-    "RW access insert,RO access": "pfmerge",
-    "RW access delete": "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel lmpop lpop rpop spop zmpop zpopmax "
-    "zpopmin",
-    "RW access delete,OW insert": "renamenx",
-    "RW access delete,OW update": "rename",
-    "RW access delete,RW insert": "blmove brpoplpush lmove rpoplpush smove",
-    "RW delete": "hdel lrem ltrim srem xautoclaim xdel xgroup|delconsumer xgroup|destroy xtrim zrem zremrangebylex "
-    "zremrangebyrank zremrangebyscore",
-    "RW insert": "append hsetnx linsert lpush lpushx pfadd rpush rpushx sadd xgroup|create xgroup|createconsumer",
-    "RW update": "expire expireat geoadd hexpire hexpireat hmset hpersist hpexpire hpexpireat hset lset persist "
-    "pexpire pexpireat setrange xack xadd xclaim xgroup|setid xsetid zadd",
-})  # fmt: skip
+_FLAGS = _by_name(
+    {
+        "RO": "exists hexists hlen hstrlen llen memory object scard sismember strlen touch type watch xlen zcard",
+        "RO access": "xreadgroup",
+        "RO access,OW update": "copy georadius georadiusbymember sort",
+        "RM delete": "del unlink",
+        "OW insert": "msetnx setnx",
+        "OW update": "mset psetex restore restore-asking set setex",
+        "OW update,RO access": "bitop geosearchstore sdiffstore sinterstore sunionstore zdiffstore zinterstore "
+        "zrangestore zunionstore",
+        "RW access": "pfcount",
+        "RW access insert,RO access": "pfmerge",
+        "RW access delete": "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel lmpop lpop rpop spop zmpop zpopmax "
+        "zpopmin",
+        "RW access delete,OW insert": "renamenx",
+        "RW access delete,OW update": "rename",
+        "RW access delete,RW insert": "blmove brpoplpush lmove rpoplpush smove",
+        "RW delete": "hdel lrem ltrim srem xautoclaim xdel xgroup|delconsumer xgroup|destroy xtrim zrem "
+        "zremrangebylex zremrangebyrank zremrangebyscore",
+        "RW insert": "append hsetnx linsert lpush lpushx pfadd rpush rpushx sadd xgroup|create xgroup|createconsumer",
+        "RW update": "expire expireat geoadd hexpire hexpireat hmset hpersist hpexpire hpexpireat hset lset persist "
+        "pexpire pexpireat setrange xack xadd xclaim xgroup|setid xsetid zadd",
+    }
+)
 
 
 def fixed_positions(command: Command, subcommand: bytes = b"") -> KeyPositions:

@@ -90,9 +90,15 @@ def data(
     def add(run: OnStaged) -> OnStaged:
         right: Right = audited_right or ("client" if writes else "reader")
         COMMANDS[name.upper().encode()] = Command(
-            name, arity, right, keys, run, subcommands=subcommands, family=_family_of(run),
+            name,
+            arity,
+            right,
+            keys,
+            run,
+            subcommands=subcommands,
+            family=_family_of(run),
             is_audited=audited_right is not None,
-        )  # fmt: skip
+        )
         return run
 
     return add

@@ -23,9 +23,13 @@ class Views:
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self.scripts = Scripts()
         self.cached_key = CachedKey(
-            context, lambda _: None, now_ms=0, interpreter=self._interpreter, find_script=self.scripts.get,
+            context,
+            lambda _: None,
+            now_ms=0,
+            interpreter=self._interpreter,
+            find_script=self.scripts.get,
             is_partial=True,
-        )  # fmt: skip
+        )
 
     def new_interpreter(self) -> Interpreter:
         """Returns an interpreter for long runs. A paused script occupies it, so other scripts cannot share it."""

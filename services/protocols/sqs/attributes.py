@@ -123,13 +123,19 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
     labels |= _other_encryption(attributes)
     marked = tuple((LABEL_PREFIX + label, text) for label, text in labels.items())
     return Configure(
-        name, visibility_ms=visibility_ms, max_deliveries=max_deliveries, message_ttl_ms=message_ttl_ms,
-        dead_letter_queue=dead_letter_queue, labels=marked, begins=False,
-    )  # fmt: skip
+        name,
+        visibility_ms=visibility_ms,
+        max_deliveries=max_deliveries,
+        message_ttl_ms=message_ttl_ms,
+        dead_letter_queue=dead_letter_queue,
+        labels=marked,
+        begins=False,
+    )
 
 
-def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue],
-              now_s: int) -> Configure:  # fmt: skip
+def new_queue(
+    name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue], now_s: int
+) -> Configure:
     """Returns the command that creates a queue, with SQS's defaults. Raises `SqsError` for an invalid attribute.
 
     Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.

@@ -113,7 +113,7 @@ class SqsError(Exception):
 
     @property
     def fault(self) -> str:
-        """"Sender" if the client caused the error, and "Receiver" if the server did."""
+        """ "Sender" if the client caused the error, and "Receiver" if the server did."""
         return "Sender" if self.kind.is_sender_fault else "Receiver"
 
 

@@ -166,9 +166,7 @@ async def list_dead_letter_source_queues(
     return shapes.ListDeadLetterSourceQueuesResult(queue_urls=urls, next_token=token)
 
 
-def _page(
-    call: SqsCall, names: Sequence[str], after: str | None, count: int | None
-) -> tuple[list[str], str | None]:
+def _page(call: SqsCall, names: Sequence[str], after: str | None, count: int | None) -> tuple[list[str], str | None]:
     """Returns a page of queue URLs, sorted by name, and the next cursor. Without `count` there is no cursor."""
     check_count("MaxResults", count, PAGE_MAX)
     left = sorted(name for name in names if name > (after or ""))
@@ -177,9 +175,7 @@ def _page(
     return [url_of(call.origin, name) for name in page], None if is_last else page[-1]
 
 
-async def get_queue_attributes(
-    call: SqsCall, params: shapes.GetQueueAttributes
-) -> shapes.GetQueueAttributesResult:
+async def get_queue_attributes(call: SqsCall, params: shapes.GetQueueAttributes) -> shapes.GetQueueAttributesResult:
     queue = await read_queue(call, queue_of_url(params.queue_url))
     found = select_attributes(params.attribute_names or [], attributes_of(queue))
     return shapes.GetQueueAttributesResult(attributes=found or None)

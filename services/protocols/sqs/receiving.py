@@ -54,9 +54,14 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
         # to the key, because an older release may have stored the plain key for a `Dequeue` command.
         call.key, call.fingerprinted = f"{call.key}-{Receive.OP}", Receive(queue.name)
     command = kind(
-        queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=is_fifo,
-        wall_ms=call.context.wall_clock.now_ms(), **consumer_args(call, None),
-    )  # fmt: skip
+        queue.name,
+        count,
+        visibility_ms_of(params.visibility_timeout),
+        waits=wait_s > 0,
+        several=is_fifo,
+        wall_ms=call.context.wall_clock.now_ms(),
+        **consumer_args(call, None),
+    )
     result = await _consume_slice(call, command, wait_s)
     if result.get("reason") == "quota":
         # Too many messages are in flight. Amazon reports that only for a short poll of a standard queue.

@@ -1,7 +1,7 @@
 """Validates the two attributes that connect a queue with its dead-letter queue.
 
-    RedrivePolicy, of the source queue            {"deadLetterTargetArn": "arn:...:dead", "maxReceiveCount": 5}
-    RedriveAllowPolicy, of the dead-letter queue  {"redrivePermission": "byQueue", "sourceQueueArns": ["arn:..."]}
+RedrivePolicy, of the source queue            {"deadLetterTargetArn": "arn:...:dead", "maxReceiveCount": 5}
+RedriveAllowPolicy, of the dead-letter queue  {"redrivePermission": "byQueue", "sourceQueueArns": ["arn:..."]}
 """
 
 import json

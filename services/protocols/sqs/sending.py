@@ -157,9 +157,13 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
     if system:
         result["md5_of_message_system_attributes"] = md5_of_attributes(system)
     new = Enqueue(
-        queue.name, msgspec.json.encode(body), delay_ms=_delay_ms(queue, params.delay_seconds), group=group,
-        dedup_id=dedup_id, headers=headers.headers_of(attributes, noted | sent),
-    )  # fmt: skip
+        queue.name,
+        msgspec.json.encode(body),
+        delay_ms=_delay_ms(queue, params.delay_seconds),
+        group=group,
+        dedup_id=dedup_id,
+        headers=headers.headers_of(attributes, noted | sent),
+    )
     return PreparedMessage(new, replace(new, headers=headers.headers_of(attributes, noted)), result)
 
 

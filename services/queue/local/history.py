@@ -19,9 +19,12 @@ _COUNTERS = ("enqueued_per_s", "delivered_per_s", "acknowledged_per_s")
 class QueueHistory(ItemHistory):
     def __init__(self, node: Replica[QueueMachine]) -> None:
         super().__init__(
-            _GAUGES, _COUNTERS, self._measure, is_current=lambda: node.is_current,
+            _GAUGES,
+            _COUNTERS,
+            self._measure,
+            is_current=lambda: node.is_current,
             selected=lambda: islice(self._store.queues, QUEUES_RECORDED_MAX),
-        )  # fmt: skip
+        )
         self._node = node
 
     @property

@@ -71,10 +71,14 @@ def measure(
 ) -> Iterable[Sample]:
     """Yields the samples of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
     families: tuple[GaugeFamily | CounterFamily, ...] = (
-        metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_dead_letters,
-        metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_schedule_skipped_total,
+        metrics.queue_depth,
+        metrics.queue_in_flight,
+        metrics.queue_dead,
+        metrics.mufakat_queue_dead_letters,
+        metrics.mufakat_queue_dead_lettered_total,
+        metrics.mufakat_schedule_skipped_total,
         metrics.mufakat_queue_consumers,
-    )  # fmt: skip
+    )
     others = [*queries.totals(store), wait_lists.waiting]
     named = [each for each in named or islice(store.queues, QUEUE_LABELS_MAX) if each != OTHER_QUEUES]
     for name in named:

@@ -85,12 +85,16 @@ class NewMessages:
             if len(each) == 1:
                 ids.append(self._add_one(store, context, *each))
                 continue
-            ids += map(str, store.add(
-                context, store.queue(name),
-                [self._messages[index] for index in each],
-                [self._details[index] for index in each],
-                sum([self._details_bytes[index] for index in each]),
-            ))  # fmt: skip
+            ids += map(
+                str,
+                store.add(
+                    context,
+                    store.queue(name),
+                    [self._messages[index] for index in each],
+                    [self._details[index] for index in each],
+                    sum([self._details_bytes[index] for index in each]),
+                ),
+            )
         return ids
 
     def _add_one(self, store: QueueStore, context: ApplyContext, index: int) -> str:

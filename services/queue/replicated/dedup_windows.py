@@ -4,7 +4,6 @@ An id is stored as a hash. Entries before log version `HASHED_IDS_SINCE` store i
 snapshots contain the text. After an upgrade, those ids stay until their window ends.
 """
 
-
 from mufakat_server.common.structures.large_dict import TextDict
 from mufakat_server.common.structures.sorted_set import SortedSet
 from mufakat_server.services.base.replicated.compact_table import CompactTable

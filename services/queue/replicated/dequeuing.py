@@ -70,9 +70,12 @@ class Dequeuer:
         return {"messages": messages}
 
     def renew(
-        self, context: ApplyContext, command: Receive, kept: DequeueResult,
+        self,
+        context: ApplyContext,
+        command: Receive,
+        kept: DequeueResult,
         current: list[tuple[DeliveryResult, Message]],
-    ) -> bool:  # fmt: skip
+    ) -> bool:
         """Restarts the visibility timeouts for a retried `Receive`. `kept` is the result of the first attempt.
         `current` has `(delivery, message)` for each of its messages that is still in flight.
 

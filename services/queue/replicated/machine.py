@@ -81,36 +81,40 @@ class QueueMachine:
         self.payloads = QueuePayloads(store)
         self._capacity = capacity = self.CAPACITY(store, self.limits)
         self._dequeuer = Dequeuer(store, capacity)
-        self._handlers = dict((
-            commands.Enqueue.handled_by(self._enqueue),
-            commands.EnqueueBatch.handled_by(self._enqueue_batch),
-            commands.Dequeue.handled_by(self._dequeuer.dequeue),
-            commands.Receive.handled_by(self._dequeuer.dequeue),
-            commands.Pop.handled_by(self._dequeuer.pop),
-            commands.Ack.handled_by(self._ack),
-            commands.AckBatch.handled_by(self._ack_batch),
-            commands.AckThen.handled_by(self._ack_then),
-            commands.Nack.handled_by(self._nack),
-            commands.GiveBack.handled_by(self._give_back),
-            commands.Extend.handled_by(self._extend),
-            commands.Reject.handled_by(self._reject),
-            commands.Cancel.handled_by(self._cancel),
-            commands.Configure.handled_by(self._configure),
-            commands.Redrive.handled_by(lambda context, command: sweeps.redrive(store, context, command)),
-            commands.Purge.handled_by(lambda context, command: sweeps.purge(store, context, command)),
-            commands.Delete.handled_by(lambda context, command: sweeps.delete(store, context, command)),
-            commands.ChangeDelay.handled_by(lambda context, command: delays.change_delay(store, context, command)),
-            commands.ReachDate.handled_by(lambda context, command: delays.reach_date(store, context, command)),
-            commands.ReportDisk.handled_by(report_disk),
-            Schedule.handled_by(lambda context, command: schedule(store, command)),
-            Unschedule.handled_by(lambda context, command: unschedule(store, command)),
-            Fire.handled_by(lambda context, command: fire(store, capacity, context, command)),
-            Move.handled_by(lambda context, command: move(store, capacity, context, command)),
-            MoveOn.handled_by(lambda context, command: move_on(store, context, command)),
-            CancelMove.handled_by(lambda context, command: cancel_move(store, command)),
-            StartSweep.handled_by(lambda context, command: start_sweep(store, context, command)),
-            ContinueSweep.handled_by(lambda context, command: continue_sweep(store, context, command)),
-        ))  # fmt: skip
+        self._handlers = dict(
+            (
+                commands.Enqueue.handled_by(self._enqueue),
+                commands.EnqueueBatch.handled_by(self._enqueue_batch),
+                commands.Dequeue.handled_by(self._dequeuer.dequeue),
+                commands.Receive.handled_by(self._dequeuer.dequeue),
+                commands.Pop.handled_by(self._dequeuer.pop),
+                commands.Ack.handled_by(self._ack),
+                commands.AckBatch.handled_by(self._ack_batch),
+                commands.AckThen.handled_by(self._ack_then),
+                commands.Nack.handled_by(self._nack),
+                commands.GiveBack.handled_by(self._give_back),
+                commands.Extend.handled_by(self._extend),
+                commands.Reject.handled_by(self._reject),
+                commands.Cancel.handled_by(self._cancel),
+                commands.Configure.handled_by(self._configure),
+                commands.Redrive.handled_by(lambda context, command: sweeps.redrive(store, context, command)),
+                commands.Purge.handled_by(lambda context, command: sweeps.purge(store, context, command)),
+                commands.Delete.handled_by(lambda context, command: sweeps.delete(store, context, command)),
+                commands.ChangeDelay.handled_by(
+                    lambda context, command: delays.change_delay(store, context, command)
+                ),
+                commands.ReachDate.handled_by(lambda context, command: delays.reach_date(store, context, command)),
+                commands.ReportDisk.handled_by(report_disk),
+                Schedule.handled_by(lambda context, command: schedule(store, command)),
+                Unschedule.handled_by(lambda context, command: unschedule(store, command)),
+                Fire.handled_by(lambda context, command: fire(store, capacity, context, command)),
+                Move.handled_by(lambda context, command: move(store, capacity, context, command)),
+                MoveOn.handled_by(lambda context, command: move_on(store, context, command)),
+                CancelMove.handled_by(lambda context, command: cancel_move(store, command)),
+                StartSweep.handled_by(lambda context, command: start_sweep(store, context, command)),
+                ContinueSweep.handled_by(lambda context, command: continue_sweep(store, context, command)),
+            )
+        )
 
     def command_types(self) -> Iterable[type[Command]]:
         return self._handlers

@@ -240,9 +240,18 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     ) -> "Message":
         """Returns a copy in another state. The previous consumer is not kept."""
         return Message(
-            self.queue, self.payload, self.priority, self.enqueued_ms, self.expires_ms,
-            state, due_ms, receipt, deliveries, consumer, self.details,
-        )  # fmt: skip
+            self.queue,
+            self.payload,
+            self.priority,
+            self.enqueued_ms,
+            self.expires_ms,
+            state,
+            due_ms,
+            receipt,
+            deliveries,
+            consumer,
+            self.details,
+        )
 
     def first_delivered(self, wall_ms: int) -> "Message":
         """Returns a copy with `wall_ms` as the time of first delivery. A redelivery keeps an existing time."""
@@ -267,14 +276,25 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
 
 def new_message(
-    queue: str, now_ms: int, payload: bytes | PayloadRef, priority: int, delay_ms: int, ttl_ms: int,
+    queue: str,
+    now_ms: int,
+    payload: bytes | PayloadRef,
+    priority: int,
+    delay_ms: int,
+    ttl_ms: int,
     details: Details | None = None,
-) -> Message:  # fmt: skip
+) -> Message:
     """Returns a message that is enqueued at `now_ms`. Pass 0 for no delay or no TTL."""
     return Message(
-        queue, payload, priority, now_ms,
+        queue,
+        payload,
+        priority,
+        now_ms,
         now_ms + ttl_ms if ttl_ms else 0,
         DELAYED if delay_ms else READY,
         now_ms + delay_ms if delay_ms else 0,
-        0, 0, None, details,
-    )  # fmt: skip
+        0,
+        0,
+        None,
+        details,
+    )

@@ -86,9 +86,12 @@ class Restorer:
             if length >= LARGE_PAYLOAD_BYTES:
                 large += length
             ready += 1
-            put(message_id, Message(
-                name, payload, row[PRIORITY], row[ENQUEUED_MS], 0, READY, 0, 0, row[DELIVERIES], None, details
-            ))  # fmt: skip
+            put(
+                message_id,
+                Message(
+                    name, payload, row[PRIORITY], row[ENQUEUED_MS], 0, READY, 0, 0, row[DELIVERIES], None, details
+                ),
+            )
         queue.ready += ready
         self._count(queue, size)
         self._store.large_bytes += large

@@ -137,8 +137,15 @@ class QueueStore:
         return message_id
 
     def transfer(
-        self, context: ApplyContext, queue: Queue, message_id: int, message: Message, to: Queue, details: Details,
-        ttl_ms: int, enqueued_ms: int,
+        self,
+        context: ApplyContext,
+        queue: Queue,
+        message_id: int,
+        message: Message,
+        to: Queue,
+        details: Details,
+        ttl_ms: int,
+        enqueued_ms: int,
     ) -> None:
         """Moves a message to the end of another queue, as a new message with the same id.
 

@@ -171,9 +171,15 @@ def _drop_oldest_dead(store: QueueStore, queue: Queue) -> None:
 
 
 def _scan(
-    store: QueueStore, context: ApplyContext, name: str, states: frozenset[int], serials: range, after_id: int,
-    count_max: int, left: int,
-) -> tuple[list[tuple[int, Message]], int, bool]:  # fmt: skip
+    store: QueueStore,
+    context: ApplyContext,
+    name: str,
+    states: frozenset[int],
+    serials: range,
+    after_id: int,
+    count_max: int,
+    left: int,
+) -> tuple[list[tuple[int, Message]], int, bool]:
     """Finds up to `count_max` messages to remove. Returns them, the last scanned id, and whether to scan further.
 
     `left` is an upper bound for the number of such messages.

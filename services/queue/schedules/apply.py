@@ -77,9 +77,14 @@ def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
 
 
 def _fired(
-    store: QueueStore, capacity: Capacity, context: ApplyContext, before: Scheduled, firing: Firing,
-    headers: list[bytes], again_ms: int,
-) -> Scheduled:  # fmt: skip
+    store: QueueStore,
+    capacity: Capacity,
+    context: ApplyContext,
+    before: Scheduled,
+    firing: Firing,
+    headers: list[bytes],
+    again_ms: int,
+) -> Scheduled:
     spec, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
     settled_ms, last_ms, outcome, skipped = before.settled_ms, before.last_ms, before.outcome, before.skipped
     fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)

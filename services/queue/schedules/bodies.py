@@ -62,12 +62,21 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
     if body.ttl and body.ttl <= body.delay:
         raise bad_request("The field `ttl` must be longer than `delay`, or the message would expire undelivered.")
     spec = Schedule(
-        body.name, body.queue, plain_payload(body.payload, "payload", value_bytes_max), body.priority,
-        milliseconds(body.delay), milliseconds(body.ttl), " ".join((body.cron or "").split()), body.zone,
-        milliseconds(body.every), body.missed, now_ms, 0,
+        body.name,
+        body.queue,
+        plain_payload(body.payload, "payload", value_bytes_max),
+        body.priority,
+        milliseconds(body.delay),
+        milliseconds(body.ttl),
+        " ".join((body.cron or "").split()),
+        body.zone,
+        milliseconds(body.every),
+        body.missed,
+        now_ms,
+        0,
         "" if body.group is None else check_name(body.group, "group", name_bytes_max),
         "" if body.dedup_id is None else check_name(body.dedup_id, "dedup_id", name_bytes_max),
-    )  # fmt: skip
+    )
     return replace(spec, next_ms=_first_of(spec))
 
 

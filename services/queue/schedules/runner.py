@@ -138,9 +138,12 @@ async def _try_propose(node: Replica[QueueMachine], command: Fire) -> bool:
 
 
 def due_firings(
-    due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes,
+    due: Iterable[Scheduled],
+    now_ms: int,
+    since_ms: int,
+    times: SharedTimes,
     is_full: Callable[[str], bool] = lambda _: False,
-) -> Iterator[Firing]:  # fmt: skip
+) -> Iterator[Firing]:
     """Yields one `Firing` per schedule until a log entry is full. `since_ms` is the start of the `FiringPeriod`.
 
     `is_full` tells whether scarce memory stops a queue. The state machine checks all other limits.
@@ -182,9 +185,7 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
         due = due[:most]
         settled_ms = due[-1]
     passed_ms = missed[0] if missed and not due else 0
-    return Firing(
-        spec.name, schedule.revision, tuple(due), passed_ms, settled_ms, due_times.after(settled_ms) or 0
-    )
+    return Firing(spec.name, schedule.revision, tuple(due), passed_ms, settled_ms, due_times.after(settled_ms) or 0)
 
 
 def _missed(schedule: Scheduled, times: DueTimes, until_ms: int) -> list[int]:

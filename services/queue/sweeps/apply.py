@@ -1,6 +1,5 @@
 """Applies the commands that start and continue a sweep. The modules `sweeps` and `delays` implement the steps."""
 
-
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext

@@ -17,8 +17,11 @@ SweepStep = Purge | Delete | Redrive | ChangeDelay
 #: The field of each step's result that counts its messages.
 CountField = Literal["purged", "moved", "changed"]
 COUNTED: dict[type[SweepStep], CountField] = {
-    Purge: "purged", Delete: "purged", Redrive: "moved", ChangeDelay: "changed",
-}  # fmt: skip
+    Purge: "purged",
+    Delete: "purged",
+    Redrive: "moved",
+    ChangeDelay: "changed",
+}
 _BY_OP = {each.OP: each for each in COUNTED}
 
 

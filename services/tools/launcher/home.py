@@ -237,9 +237,15 @@ class Home:
                 # The folder was copied or moved. Forget manually started nodes, which may serve the original cluster.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
-                content.id, content.settings, content.record, self._state(), added,
-                content.busy_redis_ports, content.is_without_redis, content.has_volumes,
-            )  # fmt: skip
+                content.id,
+                content.settings,
+                content.record,
+                self._state(),
+                added,
+                content.busy_redis_ports,
+                content.is_without_redis,
+                content.has_volumes,
+            )
         if cluster.record is not None:
             # Validate the topology name: this call raises KeyError if the name is unknown.
             cluster.nodes()
@@ -348,4 +354,3 @@ class Home:
                     "when it has finished."
                 ) from None
             yield
-

@@ -88,8 +88,7 @@ def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
     differing = [
         variable
         for variable, text in given.items()
-        if (variable in cluster.settings or not is_open)
-        and not _same(variable, text, cluster.settings.get(variable))
+        if (variable in cluster.settings or not is_open) and not _same(variable, text, cluster.settings.get(variable))
     ]
     given_id = environ.get(ID_VARIABLE, "").strip()
     if differing or (given_id and given_id != cluster.id and not is_open):

@@ -23,10 +23,16 @@ def report(found: Survey, current: Capacity, proposed: Capacity) -> str:
         lines.append(f"Already in the cluster: {counted(equal)}.")
     lines += differences(found, with_missing=False)
     settings = [
-        (title, each.policy, f"{each.lines_max:,}", in_bytes(each.bytes_max), in_bytes(each.node_bytes),
-         "yes" if each.holds(found.usage) else "no")
+        (
+            title,
+            each.policy,
+            f"{each.lines_max:,}",
+            in_bytes(each.bytes_max),
+            in_bytes(each.node_bytes),
+            "yes" if each.holds(found.usage) else "no",
+        )
         for title, each in (("now", current), ("proposed", proposed))
-    ]  # fmt: skip
+    ]
     headings = ("cache", "eviction policy", "lines_max", "bytes_max", "RAM of a full node", "data fits")
     return "\n".join([*lines, "", table(headings, settings), ""])
 

@@ -182,8 +182,7 @@ class World:
         return self.mufakat(*self.up_arguments, environ=self.settings, **options)
 
     def status(self) -> tuple[int, dict[str, Any]]:
-        """Returns the exit code and the output of `status --json`. These frequent calls are not added to `history`.
-        """
+        """Returns the exit code and output of `status --json`. These frequent calls are not added to `history`."""
         done = subprocess.run(
             [*COMMAND, "status", "--json"],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(self.home)},

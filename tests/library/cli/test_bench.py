@@ -148,9 +148,10 @@ def fill(port: int, count: int, value: str = "v") -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("limits", "value", "size"), [({"lines_max": 52}, "v", 100), ({"bytes_max": 1 << 20}, "v" * 10_000, 100_000)],
+    ("limits", "value", "size"),
+    [({"lines_max": 52}, "v", 100), ({"bytes_max": 1 << 20}, "v" * 10_000, 100_000)],
     ids=["lines", "bytes"],
-)  # fmt: skip
+)
 def test_a_nearly_full_cache_is_not_loaded(port, limits, value, size):
     admin(port, "/admin/limits", {"group": "cache", "limits": limits})
     keys = fill(port, 50, value)

@@ -22,10 +22,17 @@ from tests.services.releases import NEXT
 
 
 def findings(
-    *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0, ready: int = 6,
-    holds: int = 79, dead_elsewhere: int = 0,
-    addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | str,
-) -> str:  # fmt: skip
+    *,
+    default: dict[str, Any] | None = None,
+    elected: Answers | None = None,
+    dead: int = 0,
+    ready: int = 6,
+    holds: int = 79,
+    dead_elsewhere: int = 0,
+    addresses: tuple[str, ...] = LOCAL,
+    groups: tuple[str, ...] = ("lock",),
+    **nodes: dict[str, Any] | str,
+) -> str:
     """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
     queue = {"queue": "jobs", "dead": dead, "ready": ready, "in_flight": 1, "delayed": 0, "bytes": 300}

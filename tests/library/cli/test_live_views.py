@@ -34,10 +34,11 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
 #: The clock of `c` is an hour ahead.
 TOLD = {
     "a": "does not respond",
-    "b": remembered(100.0, 90.0, 50, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 20, "b"),
-                    ("committed", 50, "b")),
+    "b": remembered(
+        100.0, 90.0, 50, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 20, "b"), ("committed", 50, "b")
+    ),
     "c": remembered(3700.0, 3690.005, 60, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 25, "b")),
-}  # fmt: skip
+}
 OFFSETS = {"a": 0.0, "b": 0.0, "c": -3600.0}
 
 

@@ -28,8 +28,11 @@ def test_a_command_is_run_for_each_message(node, key):
 
         done = subprocess.run(
             [MUFAKAT, "queue", "run", "--node", node, "--idle", "0.5", key, "--", "sh", "-c", script],
-            capture_output=True, text=True, check=False, timeout=30,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=30,
+        )
 
         assert (1, 'good 1\n{"bad": 1.10} 1\n') == (done.returncode, done.stdout)
         assert "failed with exit code 1. It will be redelivered in " in done.stderr
@@ -71,9 +74,20 @@ async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
         go_on = tmp_path / "go on"
         command = ("sh", "-c", f'echo begun; until [ -e "{go_on}" ]; do sleep 0.05; done; echo done')
         worker = await asyncio.create_subprocess_exec(
-            MUFAKAT, "queue", "run", "--node", node.address, "--idle", "0", "--concurrency", "2", "q", "--",
-            *command, stdout=asyncio.subprocess.PIPE,
-        )  # fmt: skip
+            MUFAKAT,
+            "queue",
+            "run",
+            "--node",
+            node.address,
+            "--idle",
+            "0",
+            "--concurrency",
+            "2",
+            "q",
+            "--",
+            *command,
+            stdout=asyncio.subprocess.PIPE,
+        )
         assert b"begun\n" == await worker.stdout.readline()
 
         lost = node.of("queue.deq")[0].socket
@@ -89,9 +103,16 @@ async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
 async def worker_of(node: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
     """Runs `queue run` in its own process group, and kills it at the end."""
     process = await asyncio.create_subprocess_exec(
-        MUFAKAT, "queue", "run", "--node", node, *arguments,
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE, process_group=0,
-    )  # fmt: skip
+        MUFAKAT,
+        "queue",
+        "run",
+        "--node",
+        node,
+        *arguments,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        process_group=0,
+    )
     try:
         async with asyncio.timeout(WITHIN_SECONDS):
             yield process
@@ -190,7 +211,10 @@ def test_schedule_variables_are_empty_unless_the_headers_fit_into_the_environmen
     script = 'echo "[$MUFAKAT_SCHEDULE$MUFAKAT_DUE]"'
     done = subprocess.run(
         [MUFAKAT, "queue", "run", "--node", node, "--idle", "0", key, "--", "sh", "-c", script],
-        capture_output=True, text=True, check=True, timeout=30,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=30,
+    )
 
     assert done.stdout.splitlines() == ["[a b=c]", "[]", "[]", "[]", "[]"]

@@ -156,8 +156,13 @@ def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, n
 
     told = subprocess.run(
         [BIN / "celery", "-A", "tasks", "inspect", "ping", "--timeout", "20", "--destination", "shared@test"],
-        cwd=shared, timeout=30, check=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-    ).stdout  # fmt: skip
+        cwd=shared,
+        timeout=30,
+        check=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ).stdout
 
     assert re.fullmatch(r"->  shared@test: OK\s+pong\s+1 node online.\s+", told), "there is no other output"
     with sync.connect(nodes) as mk:

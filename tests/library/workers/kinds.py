@@ -20,9 +20,12 @@ KINDS = (*LIBRARY, "command", *FRAMEWORKS)
 
 def celery_message(body, **headers):
     return {
-        "body": b64encode(body.encode()).decode(), "content-type": "application/json", "content-encoding": "utf-8",
-        "headers": headers, "properties": {"body_encoding": "base64", "delivery_info": {}},
-    }  # fmt: skip
+        "body": b64encode(body.encode()).decode(),
+        "content-type": "application/json",
+        "content-encoding": "utf-8",
+        "headers": headers,
+        "properties": {"body_encoding": "base64", "delivery_info": {}},
+    }
 
 
 #: Payloads that each kind cannot decode. A command accepts any JSON.
@@ -59,15 +62,32 @@ class Workers:
         values = {"KIND": self.kind, "NODE": self._node, "QUEUE": self.queue.name, "OPTIONS": json.dumps(options)}
         command = {
             "command": (
-                "mufakat", "queue", "run", "--node", self._node, f"--concurrency={concurrency}", f"--drain={drain}",
-                self.queue.name, "--", sys.executable, "-S", "program.py",
+                "mufakat",
+                "queue",
+                "run",
+                "--node",
+                self._node,
+                f"--concurrency={concurrency}",
+                f"--drain={drain}",
+                self.queue.name,
+                "--",
+                sys.executable,
+                "-S",
+                "program.py",
             ),
             "celery": (
-                "celery", "-A", "program", "worker", f"--concurrency={concurrency}", "--without-mingle",
-                "--without-gossip", f"--hostname={os.urandom(4).hex()}@test", f"--pool={self._pool or 'prefork'}",
+                "celery",
+                "-A",
+                "program",
+                "worker",
+                f"--concurrency={concurrency}",
+                "--without-mingle",
+                "--without-gossip",
+                f"--hostname={os.urandom(4).hex()}@test",
+                f"--pool={self._pool or 'prefork'}",
             ),
             "taskiq": ("taskiq", "worker", "program:broker", "--workers=1", f"--wait-tasks-timeout={drain}"),
-        }.get(self.kind, ("python", "program.py"))  # fmt: skip
+        }.get(self.kind, ("python", "program.py"))
         return Process(self.folder, *command, environ={f"WORKER_{name}": value for name, value in values.items()})
 
     def job(self, name, does="nothing", task="job"):

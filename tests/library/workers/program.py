@@ -99,9 +99,13 @@ elif KIND == "celery":
 
     app = Celery(broker=f"{NODE.replace('http', 'mufakat')}//")
     app.conf.update(
-        task_default_queue=QUEUE, task_acks_late=True, task_reject_on_worker_lost=True, worker_lost_wait=0.1,
-        task_acks_on_failure_or_timeout=False, broker_transport_options={"visibility_timeout": VISIBILITY},
-    )  # fmt: skip
+        task_default_queue=QUEUE,
+        task_acks_late=True,
+        task_reject_on_worker_lost=True,
+        worker_lost_wait=0.1,
+        task_acks_on_failure_or_timeout=False,
+        broker_transport_options={"visibility_timeout": VISIBILITY},
+    )
     for name in OPTIONS["tasks"]:
 
         @app.task(name=name)

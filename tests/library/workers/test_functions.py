@@ -20,8 +20,7 @@ from tests.library.scripted import LATE, concurrently, given, scripted
 
 
 async def test_threaded_worker_reaches_the_requested_concurrency():
-    """Regression: long jobs filled the loop's small default executor, which blocked the DNS lookups for reconnects.
-    """
+    """Regression: long jobs filled the loop's small default executor, which blocked DNS lookups for reconnects."""
     count = 40
     barrier = Barrier(count + 1)
     async with scripted() as (client, node):

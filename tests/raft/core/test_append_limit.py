@@ -9,9 +9,15 @@ from tests.raft.core.replica import Replica, entries, settled_leader
 
 def append(previous: int, count: int) -> AppendEntries:
     return AppendEntries(
-        sender="b", to="a", term=1, sequence=previous + 1, prev_log_index=previous, prev_log_term=min(previous, 1),
-        leader_commit=0, entries=entries(*[1] * count, first=previous + 1),
-    )  # fmt: skip
+        sender="b",
+        to="a",
+        term=1,
+        sequence=previous + 1,
+        prev_log_index=previous,
+        prev_log_term=min(previous, 1),
+        leader_commit=0,
+        entries=entries(*[1] * count, first=previous + 1),
+    )
 
 
 def test_a_leader_accepts_one_command_beyond_the_limit_and_then_none():

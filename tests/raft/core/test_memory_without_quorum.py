@@ -31,8 +31,7 @@ def live(replica: Replica, milliseconds: int) -> None:
 @pytest.mark.parametrize("check_quorum", [True, False])
 @pytest.mark.nightly
 def test_memory_does_not_grow_in_an_hour_without_a_quorum(check_quorum) -> None:
-    """With CheckQuorum the node campaigns without success. Without it, the node leads with a full uncommitted tail.
-    """
+    """With CheckQuorum the node campaigns in vain. Without it, the node leads with a full uncommitted tail."""
     replica = settled_leader(
         check_quorum=check_quorum,
         heartbeat_ms=250,

@@ -4,7 +4,6 @@ a -> b pre-vote term 3, log ends 5/2          a -> b append term 2 after 5/2, co
 b -> a pre-vote term 3: yes                   b -> a append term 2: holds 7
 """
 
-
 from mufakat_server.raft.core import messages as m
 from mufakat_server.raft.core.types import Role
 from tests.raft.core.replica import Replica

@@ -1,6 +1,5 @@
 """Tests the election history of a replica (raft/reporting/election_history.py). The tests act as the peers."""
 
-
 import pytest
 from msgspec.structs import replace
 

@@ -123,8 +123,7 @@ async def test_forwarded_commands_are_counted_individually():
 
 
 async def test_every_finished_command_is_removed_from_the_count():
-    """The cases: applied, rejected, expired, cancelled by the caller, lost with the leader, and failed at shutdown.
-    """
+    """Cases: applied, rejected, expired, cancelled by the caller, lost with the leader, and failed at shutdown."""
     life = Follower("x")
     proposals = life.proposals
 

@@ -1,7 +1,6 @@
 """Tests the group identity, which the code calls `life` (raft/group_identity.py, docs/operate/membership.md). A
 group gets its identity once, every disk stores it, and data with different identities is never mixed."""
 
-
 import pytest
 
 from mufakat_server.raft.core.ready import Persist

@@ -174,9 +174,10 @@ async def test_logging_of_unreadable_frames_is_rate_limited(node, client, monkey
 
 
 @pytest.mark.parametrize(
-    ("life", "is_accepted"), [(OURS, True), (ANY_LIFE, True), (THEIRS, False), (UNKNOWN_LIFE, False)],
+    ("life", "is_accepted"),
+    [(OURS, True), (ANY_LIFE, True), (THEIRS, False), (UNKNOWN_LIFE, False)],
     ids=["same", "empty log", "other", "unknown"],
-)  # fmt: skip
+)
 async def test_requests_and_replies_with_another_group_identity_are_always_rejected(node, client, life, is_accepted):
     """This holds even for a known member while there is no leader."""
     node.life = OURS
@@ -243,8 +244,7 @@ async def test_accepted_stream_is_not_compressed_and_is_watched_for_silence(clie
 
 
 async def test_snapshot_chunk_gets_503_if_the_disk_fails(node, client):
-    """The disk failure stops the node and is reported elsewhere, so the chunk gets the response of a stopping node.
-    """
+    """The disk failure stops the node and is reported elsewhere, so the chunk gets the reply of a stopping node."""
     node.snapshotter = Mock(receive=AsyncMock(side_effect=OSError(errno.EIO, "the disk")))
     message = InstallSnapshot("b", "a", 4, 1, SnapshotMeta(9, 3, 0, CONFIGURATION))
     data = encode_chunk(SnapshotChunk(message, "1-1-1-00000000", 1, 0, b"", 0))

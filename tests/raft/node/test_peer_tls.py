@@ -55,8 +55,11 @@ async def test_node_is_accepted_only_under_the_name_in_its_certificate(authority
             vote = encode(RequestVote(sender, "a", 4, 1, 9, 3, False, False))
             async with session.post(
                 f"https://127.0.0.1:{port}/raft/lock/request_vote",
-                data=vote, headers=headers_of(sender, f"{sender}1"), ssl=b.client, server_hostname="a",
-            ) as response:  # fmt: skip
+                data=vote,
+                headers=headers_of(sender, f"{sender}1"),
+                ssl=b.client,
+                server_hostname="a",
+            ) as response:
                 statuses[sender] = response.status
 
     assert {"b": 200, "c": 403} == statuses

@@ -92,9 +92,10 @@ async def test_ping_that_is_still_in_the_send_buffer_does_not_time_out(monkeypat
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports unacknowledged bytes")
 def test_kernel_reports_the_unacknowledged_bytes():
-    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(
-        listener.getsockname()
-    ) as connection:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as connection,
+    ):
         before = unacknowledged_bytes(connection)
         connection.setblocking(False)
         with pytest.raises(BlockingIOError):

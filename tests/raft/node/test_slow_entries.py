@@ -32,17 +32,22 @@ def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):
 
     (line,) = logged
     assert (line["event"], line["index"], line["command"], line["ms"]) == (
-        "an entry took long to apply", 7, named, 123
-    )  # fmt: skip
+        "an entry took long to apply",
+        7,
+        named,
+        123,
+    )
 
 
 def test_each_entry_is_timed():
     times = [0.0, 0.25, 1.0, 1.0 + SLOW_SECONDS]
     observed, slow = [], []
     timing = replace(
-        UNTIMED, stopwatch_s=iter(times).__next__, observe_apply_seconds=observed.append,
+        UNTIMED,
+        stopwatch_s=iter(times).__next__,
+        observe_apply_seconds=observed.append,
         on_slow_entry=lambda entry, seconds: slow.append((entry.index, seconds)),
-    )  # fmt: skip
+    )
     applier = Applier(ReplicatedMachine(LockMachine), timing, start=SnapshotMeta())
 
     applier.apply(deque(Entry(index, 1, 1, EntryKind.COMMAND, ACQUIRE) for index in (1, 2)))

@@ -22,9 +22,14 @@ class LoggedNode:
         configuration = SimpleNamespace(voters=("a", "b", "c"), members=("a", "b", "c"))
         core = SimpleNamespace(state=self.state, config=CoreConfig(id="a"), configuration=configuration)
         self.node = SimpleNamespace(
-            id="a", core=core, group="test", now_ms=lambda: 0, is_disk_full=False, is_member=True,
+            id="a",
+            core=core,
+            group="test",
+            now_ms=lambda: 0,
+            is_disk_full=False,
+            is_member=True,
             connected_peers=lambda: ("b",),
-        )  # fmt: skip
+        )
         self._state_log = StateLog(self.node)  # type: ignore[arg-type]
         self._lines = lines
 

@@ -260,8 +260,13 @@ async def test_link_sends_its_group_identity_first_and_whenever_it_changes(wire,
 
     Stream(Wire(), heard.hear).data_received(wire.written)
     assert [data.decode() if kind == TEXT else "" for kind, data in heard] == [
-        f"lock={ANY_LIFE}", "", "", f"lock={life}", "", "",
-    ]  # fmt: skip
+        f"lock={ANY_LIFE}",
+        "",
+        "",
+        f"lock={life}",
+        "",
+        "",
+    ]
 
 
 async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read(wire):

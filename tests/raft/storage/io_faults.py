@@ -1,6 +1,5 @@
 """Makes a chosen file operation fail."""
 
-
 #: The operations that can fail with ENOSPC.
 NEED_SPACE = ("create", "write", "preallocate")
 

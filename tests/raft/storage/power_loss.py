@@ -279,14 +279,11 @@ def _pieces(change: Change) -> Iterator[Change]:
 
 def _with_earlier(pieces: list[Change], kept: tuple[int, ...]) -> list[int]:
     """Extends `kept`: if a write to a sector survives, all earlier writes to that sector survive too."""
-    latest = {
-        pieces[number].offset // SECTOR_BYTES: number for number in kept if pieces[number].data is not None
-    }
+    latest = {pieces[number].offset // SECTOR_BYTES: number for number in kept if pieces[number].data is not None}
     return [
         number
         for number, piece in enumerate(pieces)
-        if number in kept
-        or (piece.data is not None and number < latest.get(piece.offset // SECTOR_BYTES, -1))
+        if number in kept or (piece.data is not None and number < latest.get(piece.offset // SECTOR_BYTES, -1))
     ]
 
 

@@ -154,9 +154,16 @@ class Model:
 def test_random_calls_keep_the_needed_payloads_and_bound_the_unused_bytes(seed: int) -> None:
     model = Model(seed)
     steps = {
-        model.add: 6, model.use: 3, model.settle: 2, model.free: 3, model.hold: 1, model.damage: 1,
-        model.replace: 0.5, model.reopen: 0.5, model.free_all: 0.5,
-    }  # fmt: skip
+        model.add: 6,
+        model.use: 3,
+        model.settle: 2,
+        model.free: 3,
+        model.hold: 1,
+        model.damage: 1,
+        model.replace: 0.5,
+        model.reopen: 0.5,
+        model.free_all: 0.5,
+    }
 
     for step in (*model.random.choices([*steps], [*steps.values()], k=120), model.free_all):
         step()

@@ -20,9 +20,7 @@ def test_200_000_entries_recover_within_3_seconds(tmp_path: Path) -> None:
     """This is twice the largest number of entries between two snapshots."""
     storage, _ = open_storage(tmp_path)
     for first in range(1, ENTRIES + 1, 10_000):
-        batch = tuple(
-            Entry(index, 1, index, EntryKind.COMMAND, b"x" * 100) for index in range(first, first + 10_000)
-        )
+        batch = tuple(Entry(index, 1, index, EntryKind.COMMAND, b"x" * 100) for index in range(first, first + 10_000))
         storage.write([Persist(None, batch)])
     storage.close()
     del batch

@@ -11,9 +11,7 @@ from mufakat_server.services.queue.replicated.commands import Configure, Enqueue
 
 
 @pytest.mark.parametrize(("version", "is_delivered"), [(7, False), (8, True)])
-def test_moved_message_without_expiry_is_kept_from_version_8_on(
-    version: int, is_delivered: bool
-) -> None:
+def test_moved_message_without_expiry_is_kept_from_version_8_on(version: int, is_delivered: bool) -> None:
     """In `fc3f489`, `message_ttl` did not apply to existing messages. `34a1b20` drops them when they are moved."""
     machine = SERVICES["queue"].replicated(VERSION_0)
     log = [

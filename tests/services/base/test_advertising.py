@@ -22,11 +22,17 @@ INTERNAL = "cache=cache1:8200;queue=queue1:8100"
 
 def compose_node(publish="127.0.0.1"):
     """Returns the settings of the container cache1, whose ports are published with an offset of 1000."""
-    return load_settings({
-        "MUFAKAT_NODE_ID": "cache1", "MUFAKAT_GROUPS": "cache", "MUFAKAT_CLUSTER": "cache1=cache1:8200",
-        "MUFAKAT_SITE": f"cache={publish}:9200;queue={publish}:9100", "_MUFAKAT_SITE_INTERNAL": INTERNAL,
-        "MUFAKAT_REDIS_PORT": "6380", "MUFAKAT_REDIS_SITE": f"cache1={publish}:7380",
-    })  # fmt: skip
+    return load_settings(
+        {
+            "MUFAKAT_NODE_ID": "cache1",
+            "MUFAKAT_GROUPS": "cache",
+            "MUFAKAT_CLUSTER": "cache1=cache1:8200",
+            "MUFAKAT_SITE": f"cache={publish}:9200;queue={publish}:9100",
+            "_MUFAKAT_SITE_INTERNAL": INTERNAL,
+            "MUFAKAT_REDIS_PORT": "6380",
+            "MUFAKAT_REDIS_SITE": f"cache1={publish}:7380",
+        }
+    )
 
 
 @pytest.fixture

@@ -62,9 +62,13 @@ def test_errors_on_an_open_file_include_its_path(tmp_path, monkeypatch, call):
     path = tmp_path / "1.wal"
     file = RealFile(path, os.O_RDWR | os.O_CREAT)
     uses = {
-        "pread": lambda: file.read(0, 1), "pwrite": lambda: file.write(0, b"x"), "fdatasync": file.sync,
-        "ftruncate": lambda: file.truncate(0), "posix_fallocate": lambda: file.preallocate(1), "fstat": file.size,
-    }  # fmt: skip
+        "pread": lambda: file.read(0, 1),
+        "pwrite": lambda: file.write(0, b"x"),
+        "fdatasync": file.sync,
+        "ftruncate": lambda: file.truncate(0),
+        "posix_fallocate": lambda: file.preallocate(1),
+        "fstat": file.size,
+    }
     with monkeypatch.context() as patched:
         patched.setattr(os, call, fail)
         error = failure(uses[call])

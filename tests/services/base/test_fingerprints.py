@@ -1,6 +1,5 @@
 """The fingerprint of a request must depend neither on the node that takes it nor on the time."""
 
-
 import pytest
 
 from mufakat_server.services.base.api.operation import POST

@@ -1,6 +1,5 @@
 """Tests the stored responses of idempotency keys, in the cases that tests/released/data/logs does not contain."""
 
-
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.base.replicated import idempotency

@@ -115,11 +115,14 @@ def test_the_defaults_are_frozen():
         },
         "cache": {"lines_max": 1_000_000, "bytes_max": 256 << 20, "fill_leases_max": 100_000},
     }
-    assert kept == {group: {
-        "idempotency_keys_max": 100_000,
-        "idempotency_bytes_max": 64 << 20,
-        "idempotency_archive_bytes_max": 512 << 20,
-    } for group in SERVICES}
+    assert kept == {
+        group: {
+            "idempotency_keys_max": 100_000,
+            "idempotency_bytes_max": 64 << 20,
+            "idempotency_archive_bytes_max": 512 << 20,
+        }
+        for group in SERVICES
+    }
 
 
 @pytest.mark.parametrize(("text", "size"), [("", 0), ("abc", 3), ("é", 4), ("abc\U0001f600", 16)])
@@ -152,8 +155,11 @@ async def test_limits_can_be_set_and_read_with_their_usage(served):
 
     assert (status, answer["limits"]) == (200, {"bytes_max": 2 << 20, "queues_max": 10_000})
     assert {name: shown["bytes_max"][name] for name in ("value", "default", "least", "used")} == {
-        "value": 2 << 20, "default": 1 << 30, "least": 1 << 20, "used": 300 + len('{"key":null,"value":1}')
-    }  # fmt: skip
+        "value": 2 << 20,
+        "default": 1 << 30,
+        "least": 1 << 20,
+        "used": 300 + len('{"key":null,"value":1}'),
+    }
     assert shown["in_flight_per_queue_max"]["used"] == 0
     sample, labels = served.host.metrics.registry.get_sample_value, {"group": "queue", "limit": "queues_max"}
     assert sample("mufakat_limit", labels) == 10_000

@@ -31,8 +31,11 @@ def test_queue_limits_and_the_reserve_are_restored():
     queues = log.restored().machine.inner.store.queues
 
     assert {name: (len(queue), queue.settings.has_max_bytes) for name, queue in queues.items()} == {
-        "set before": (0, False), "set after": (0, True), "full": (3, False), "in reserve": (1, False),
-    }  # fmt: skip
+        "set before": (0, False),
+        "set after": (0, True),
+        "full": (3, False),
+        "in reserve": (1, False),
+    }
 
 
 if __name__ == "__main__":

@@ -45,8 +45,7 @@ async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_rai
 
 
 async def test_a_release_with_a_long_wait_list_gets_its_own_entry(monkeypatch):
-    """One entry that releases eight locks with 10,000 waiting readers each would block the nodes for over a second.
-    """
+    """One entry that releases eight locks with 10,000 waiting readers each would block a node for over a second."""
     monkeypatch.setattr("mufakat_server.services.lock.replicated.machine.SHORT_WAIT_LIST", 2)
     log = Log("lock")
     log(RaiseVersion(BATCH_SINCE))

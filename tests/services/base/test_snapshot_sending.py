@@ -1,6 +1,5 @@
 """Tests that a follower behind the compacted log receives a snapshot, even if it fails during the transfer."""
 
-
 import pytest
 
 from mufakat_server.raft.core.progress import ProgressState

@@ -1,6 +1,5 @@
 """Tests the rules of atomic commits and pinned (non-evictable) lines that `test_machine_random.py` does not cover."""
 
-
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.services.base.replicated.limits import SetLimits
 from mufakat_server.services.base.replicated.versions import KNOWN, RaiseVersion

@@ -199,9 +199,12 @@ def random_command(rng, large):
     commands = [
         ConditionalWrite((), node="node1", purpose=purpose, **fields),
         Put(keys[0], b"2", "node2", rng.choice([None, HOUR_MS])),
-        FillMany(keys, "node3"), Incr(keys[0], 1, "node1"), BeginLarge("node1"), Invalidate("all"),
+        FillMany(keys, "node3"),
+        Incr(keys[0], 1, "node1"),
+        BeginLarge("node1"),
+        Invalidate("all"),
         SetEviction(rng.choice([*POLICIES])),
-    ]  # fmt: skip
+    ]
     return rng.choices(commands, [20, 6, 5, 3, 2, 0.5, 1])[0]
 
 

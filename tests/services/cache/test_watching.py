@@ -245,7 +245,6 @@ async def test_client_that_does_not_read_is_disconnected(cluster, monkeypatch, c
 async def test_a_silent_stream_has_heartbeats(cluster, monkeypatch):
     monkeypatch.setattr(watching, "HEARTBEAT_SECONDS", 0.02)
     async with watch(cluster, "key=k") as stream:
-
         assert await stream.block() == {"": "heartbeat"}
 
 

@@ -41,11 +41,14 @@ DIGESTS = {
 #: The limits of `fc3f489` that version 0 reads from the current declarations. Most are too high for a test log.
 LIMITS = {
     "lock": {
-        "holds_max": 1_000_000, "holders_per_key_max": 10_000, "waiters_per_key_max": 10_000, "waiters_max": 100_000,
+        "holds_max": 1_000_000,
+        "holders_per_key_max": 10_000,
+        "waiters_per_key_max": 10_000,
+        "waiters_max": 100_000,
     },
     "queue": {"queues_max": 10_000, "in_flight_per_queue_max": 100_000},
     "cache": {"lines_max": 1_000_000, "bytes_max": 256 << 20, "fill_leases_max": 100_000},
-}  # fmt: skip
+}
 #: The subclasses for version 0, and the attributes that they add. Everything else that they define is an override.
 ADDED = {
     cache.Version0CacheMachine: {"hand_over"},
@@ -109,9 +112,10 @@ def attributes_of(instance: object) -> set[str]:
         names |= {
             name
             for name, value in vars(cls).items()
-            if name.islower() and not name.startswith(("__", "_abc"))
+            if name.islower()
+            and not name.startswith(("__", "_abc"))
             and not (callable(value) or isinstance(value, property | classmethod))
-        }  # fmt: skip
+        }
     return names
 
 

@@ -98,9 +98,9 @@ class Comparison:
         known = {each["key"] for each in self.twin.holds + self.twin.line}
         assert self.driver.machine.page("", "", 10) == sorted(known)
         kept = {wait["key"] for wait in line if not wait["many"]} - {hold["key"] for hold in self.twin.holds}
-        assert all(
-            next(wait for wait in self.twin.line if wait["key"] == key)["many"] for key in kept
-        ), "a free lock has waiters only if the first needs several locks"
+        assert all(next(wait for wait in self.twin.line if wait["key"] == key)["many"] for key in kept), (
+            "a free lock has waiters only if the first needs several locks"
+        )
         self.check_shown()
         dues = [hold["expires_ms"] for hold in self.twin.holds if hold["expires_ms"] is not None]
         dues += [request["deadline_ms"] for wait in line for request in wait["requests"]]
@@ -135,9 +135,7 @@ def essence(answer: dict) -> dict:
         return {"ok": False, "reason": answer["reason"]}
     if "locks" in answer:
         return {**answer, "locks": [{"ok": True, **row} for row in answer["locks"]]}
-    return {
-        name: value for name, value in answer.items() if name not in ("released", "released_count", "dropped")
-    }
+    return {name: value for name, value in answer.items() if name not in ("released", "released_count", "dropped")}
 
 
 def crowded(choose: random.Random, comparison: Comparison, ttls_ms=(None, None, 5, 100)):
@@ -170,9 +168,9 @@ def crowded(choose: random.Random, comparison: Comparison, ttls_ms=(None, None, 
         return Renew(hold["key"], hold["owner"], choose.choice([1, 20, 200]), token)
     if pick < 94:
         recent = str(choose.randrange(max(1, comparison.waits - 8), comparison.waits + 2))
-        waits = [
-            wait for wait in comparison.twin.line if any(each["id"] == recent for each in wait["requests"])
-        ] + [hold for hold in held if recent in hold["unheard"]]
+        waits = [wait for wait in comparison.twin.line if any(each["id"] == recent for each in wait["requests"])] + [
+            hold for hold in held if recent in hold["unheard"]
+        ]
         if not waits:
             return "advance"
         cancelled = (waits[0]["key"], waits[0]["owner"], recent)

@@ -1,5 +1,4 @@
-"""Tests results, limits and work per entry of the lock state machine. `test_machine_random` covers the grant rules.
-"""
+"""Tests results, limits and work per entry of the lock state machine. `test_machine_random` has the grant rules."""
 
 import tracemalloc
 
@@ -68,8 +67,11 @@ class TestResults:
         assert ended == {"valid": False, **NOT_HELD}
         assert (standing["valid"], standing["owner"], standing["expires_ms"]) == (True, "b", driver.time_ms + 100)
         assert driver.machine.validate("k", old) == {
-            "ok": False, "valid": False, "reason": "fenced", "highest_token": new
-        }  # fmt: skip
+            "ok": False,
+            "valid": False,
+            "reason": "fenced",
+            "highest_token": new,
+        }
         assert not driver.machine.validate("another key", new)["valid"]
 
 

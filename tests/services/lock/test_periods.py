@@ -1,6 +1,5 @@
 """Tests lock periods, which let a job run once per day, for example. `test_machine_random` covers the grants."""
 
-
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
 from mufakat_server.services.lock.replicated.periods import KEPT_MS

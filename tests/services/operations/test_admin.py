@@ -35,12 +35,33 @@ def make_node(
 ):
     """Returns a fake Raft node with a fixed status."""
     found = NodeStatus(
-        id="node1", role=role, term=term, vote="", leader=leader, first_index=1, last_index=121, durable_index=121,
-        commit_index=120, voters=("node1", "node2", "node3"), learners=(), elections=4, leader_changes=3,
-        rejected_messages=0, group=group, applied_index=119, cluster_time_ms=5_000, not_ready_reason=not_ready,
-        connected=("node2",), proposals=0, reads=0, stalls=0, uptime_ms=2_500, log_bytes=4_096, snapshot_index=100,
+        id="node1",
+        role=role,
+        term=term,
+        vote="",
+        leader=leader,
+        first_index=1,
+        last_index=121,
+        durable_index=121,
+        commit_index=120,
+        voters=("node1", "node2", "node3"),
+        learners=(),
+        elections=4,
+        leader_changes=3,
+        rejected_messages=0,
+        group=group,
+        applied_index=119,
+        cluster_time_ms=5_000,
+        not_ready_reason=not_ready,
+        connected=("node2",),
+        proposals=0,
+        reads=0,
+        stalls=0,
+        uptime_ms=2_500,
+        log_bytes=4_096,
+        snapshot_index=100,
         **more,
-    )  # fmt: skip
+    )
     machine = ReplicatedMachine(SERVICES["lock"].machine)
     machine.version = 3
     replica = Replica("node1", SharedLog(group))
@@ -72,9 +93,17 @@ async def test_health_shows_the_first_configured_group_at_the_top_level_and_all_
     status, answer = await get_json(app, "/health")
 
     first = {
-        "ok": True, "status": "ok", "id": "node1", "node": "node1", "role": 2, "role_name": "leader", "term": 7,
-        "leader": "node1", "commit_index": 120, "applied_index": 119,
-    }  # fmt: skip
+        "ok": True,
+        "status": "ok",
+        "id": "node1",
+        "node": "node1",
+        "role": 2,
+        "role_name": "leader",
+        "term": 7,
+        "leader": "node1",
+        "commit_index": 120,
+        "applied_index": 119,
+    }
     second = {**first, "role": 0, "role_name": "follower", "term": 9, "leader": "node2"}
     assert (status, answer) == (200, {**first, "cluster": None, "groups": {"queue": first, "lock": second}})
 
@@ -122,16 +151,30 @@ async def test_status_reports_the_node_and_each_group():
 
     of_the_node = {
         "members": {"node1": "127.0.0.1:8001", "node2": "127.0.0.1:8002", "node3": "127.0.0.1:8003"},
-        "version": VERSION, "uptime_s": 2.5, "cluster": "c-1", "pid": os.getpid(),
+        "version": VERSION,
+        "uptime_s": 2.5,
+        "cluster": "c-1",
+        "pid": os.getpid(),
         "data_dir": os.path.join(os.getcwd(), "some/where"),
         "disk": {"free_bytes": 5, "total_bytes": 9, "margin_bytes": 0},
         "memory": ANY,
-    }  # fmt: skip
+    }
     expected = {
-        "role_name": "follower", "term": 7, "vote": None, "leader": "node2", "commit_index": 120,
-        "applied_index": 119, "last_index": 121, "snapshot_index": 100, "log_bytes": 4_096,
-        "voters": ["node1", "node2", "node3"], "learners": [], "ready": True, "connected": ["node2"], "uptime_s": 2.5,
-    }  # fmt: skip
+        "role_name": "follower",
+        "term": 7,
+        "vote": None,
+        "leader": "node2",
+        "commit_index": 120,
+        "applied_index": 119,
+        "last_index": 121,
+        "snapshot_index": 100,
+        "log_bytes": 4_096,
+        "voters": ["node1", "node2", "node3"],
+        "learners": [],
+        "ready": True,
+        "connected": ["node2"],
+        "uptime_s": 2.5,
+    }
     assert before["disk"] is None
     assert of_the_node.items() <= answer.items()
     of_lock, of_queue = answer["groups"]["lock"], answer["groups"]["queue"]
@@ -258,8 +301,11 @@ async def test_a_scrape_reads_the_current_state_of_every_group():
 
     assert (values["raft_term", "lock"], values["raft_term", "queue"], values["raft_role", "queue"]) == (9, 8, 2)
     of_lock = {
-        "raft_commit_index": 120, "raft_applied_index": 119, "raft_elections_total": 4, "raft_leader_changes_total": 3
-    }  # fmt: skip
+        "raft_commit_index": 120,
+        "raft_applied_index": 119,
+        "raft_elections_total": 4,
+        "raft_leader_changes_total": 3,
+    }
     assert {name: values[name, "lock"] for name in of_lock} == of_lock
     groups = ("lock", "queue", "cache")
     assert [values["mufakat_membership", group] for group in groups] == [0, 1, 2]

@@ -61,16 +61,23 @@ def test_http_and_stream_requests_are_counted_per_group():
     metrics = Metrics()
     requests = RequestMetrics(metrics, OPERATIONS)
     for route, method, status in (
-        ("/lock/acquire", "POST", "200"), ("/lock/acquire", "POST", "503"), ("/lock/acquire", "POST", "499"),
-        ("/lock/status", "GET", "200"), ("/queue/enq", "POST", "429"), ("/cache/watch", "GET", "200"),
-        ("/health", "GET", "200"), ("unmatched", "unmatched", "404"),
-    ):  # fmt: skip
+        ("/lock/acquire", "POST", "200"),
+        ("/lock/acquire", "POST", "503"),
+        ("/lock/acquire", "POST", "499"),
+        ("/lock/status", "GET", "200"),
+        ("/queue/enq", "POST", "429"),
+        ("/cache/watch", "GET", "200"),
+        ("/health", "GET", "200"),
+        ("unmatched", "unmatched", "404"),
+    ):
         metrics.http_request_seconds.labels(route, method, status).observe(0.001)
     metrics.mufakat_stream_request_seconds.labels("lock.release", "200").observe(0.001)
 
     assert {group: requests.totals(group) for group in ("lock", "queue", "cache")} == {
-        "lock": (4, 1), "queue": (1, 1), "cache": (0, 0),
-    }  # fmt: skip
+        "lock": (4, 1),
+        "queue": (1, 1),
+        "cache": (0, 0),
+    }
     assert sum(requests.reads("lock")) == 1
     assert requests.reads("queue") == EMPTY_COUNTS
 

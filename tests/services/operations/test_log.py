@@ -118,8 +118,11 @@ def test_http_requests_are_described_without_their_values():
         }
         assert of_requests(world, "lock") == ["lock.acquire A", "lock.release A", "admin.set_limits"]
         assert of_requests(world, "queue") == [
-            "queue.enq jobs", "queue.deq jobs", f"queue.reject message {message['msg_id']}", "queue.delete jobs"
-        ]  # fmt: skip
+            "queue.enq jobs",
+            "queue.deq jobs",
+            f"queue.reject message {message['msg_id']}",
+            "queue.delete jobs",
+        ]
         assert of_requests(world, "cache") == ["cache.put k", "cache.mput k0, k1, k2 and 12 more", "cache.delete k"]
         for group in world.groups:
             check_dump(world, group)
@@ -136,9 +139,12 @@ def test_sqs_requests_are_described_without_their_values():
         sqs(world, "PurgeQueue", QueueUrl=url)
 
         assert of_requests(world, "queue") == [
-            "queue.config jobs", "queue.enq_batch jobs", "queue.receive jobs", "queue.ack_batch message 1",
+            "queue.config jobs",
+            "queue.enq_batch jobs",
+            "queue.receive jobs",
+            "queue.ack_batch message 1",
             "queue.purge jobs",
-        ]  # fmt: skip
+        ]
         check_dump(world, "queue")
 
 
@@ -157,9 +163,13 @@ def test_redis_commands_are_described_without_their_values():
         )
 
         assert of_requests(world, "cache") == [
-            "cache.commit k", "cache.commit hash", "redis.script", "cache.commit list", "redis.publish news",
+            "cache.commit k",
+            "cache.commit hash",
+            "redis.script",
+            "cache.commit list",
+            "redis.publish news",
             r"cache.commit \xff\x1b (db 3), b (db 3)",
-        ]  # fmt: skip
+        ]
         check_dump(world, "cache")
 
 
@@ -175,9 +185,13 @@ def test_a_token_with_prefixes_sees_only_its_own_names():
 
         request(world, "/log?group=lock", status=401)
         assert [text for group in world.groups for text in of_requests(world, group, limited)] == [
-            "lock.acquire mine-a", "lock.acquire (hidden)", "queue.enq (hidden)", "queue.cancel (hidden)",
-            "cache.commit mine-a (db 10) and 1 more", "redis.publish (hidden)",
-        ]  # fmt: skip
+            "lock.acquire mine-a",
+            "lock.acquire (hidden)",
+            "queue.enq (hidden)",
+            "queue.cancel (hidden)",
+            "cache.commit mine-a (db 10) and 1 more",
+            "redis.publish (hidden)",
+        ]
         assert of_requests(world, "lock", reader) == ["lock.acquire mine-a", "lock.acquire other-a"]
 
 

@@ -1,6 +1,5 @@
 """Tests which cause a node finds for its pauses, with scripted clocks and counters."""
 
-
 import pytest
 
 from mufakat_server.common.system.cpu_pressure import cpu_limit_ms, scheduler_counts

@@ -292,10 +292,17 @@ class Ledger:
         self.expect(stored == (sent.queue, sent.payload, sent.group, sent.dedup_id * sent.until_done), "content", id)
         self.expect(record.state == (DELAYED if planned_ms else READY), "delay", record)
         account = self.present[id] = Account(
-            id, sent, record, (self.driver.index,), planned_ms, now_ms, sent.ttl_ms and now_ms + sent.ttl_ms,
-            may_be_overtaken=bool(planned_ms) and not sent.queue.endswith(".fifo"), features={*features},
+            id,
+            sent,
+            record,
+            (self.driver.index,),
+            planned_ms,
+            now_ms,
+            sent.ttl_ms and now_ms + sent.ttl_ms,
+            may_be_overtaken=bool(planned_ms) and not sent.queue.endswith(".fifo"),
+            features={*features},
             entered_index=self.driver.index,
-        )  # fmt: skip
+        )
         self.accepted.append(account)
         if sent.dedup_id and not sent.until_done:
             self._windows[sent.queue, sent.dedup_id] = account, now_ms + self._settings(account).dedup_window_ms

@@ -365,11 +365,21 @@ class ReferenceQueues:
 
     def _queue(self, name: str) -> dict[str, int]:
         plain = {
-            "visibility_ms": 30_000, "max_deliveries": 20, "message_ttl_ms": 0, "paused": False,
-            "max_dead": 100_000, "max_dead_bytes": 64 << 20, "dead_ttl_ms": 14 * 86_400_000,
-            "retry_ms": 0, "retry_factor": 2, "retry_ms_max": 3_600_000, "dedup_window_ms": 300_000,
-            "dead_letter_queue": "", "max_messages": 10_000_000, "max_bytes": 1 << 30,
-        }  # fmt: skip
+            "visibility_ms": 30_000,
+            "max_deliveries": 20,
+            "message_ttl_ms": 0,
+            "paused": False,
+            "max_dead": 100_000,
+            "max_dead_bytes": 64 << 20,
+            "dead_ttl_ms": 14 * 86_400_000,
+            "retry_ms": 0,
+            "retry_factor": 2,
+            "retry_ms_max": 3_600_000,
+            "dedup_window_ms": 300_000,
+            "dead_letter_queue": "",
+            "max_messages": 10_000_000,
+            "max_bytes": 1 << 30,
+        }
         return self.settings.setdefault(name, plain)
 
     def _tell(self, queue: str, count: int) -> None:
@@ -473,9 +483,14 @@ class ReferenceQueues:
             self._line_up(message)
 
     def _give_back(
-        self, now_ms: int, message: dict[str, Any], delay_ms: int = 0, unseen: bool = False, reason: str = "",
+        self,
+        now_ms: int,
+        message: dict[str, Any],
+        delay_ms: int = 0,
+        unseen: bool = False,
+        reason: str = "",
         is_answered: bool = True,
-    ) -> str:  # fmt: skip
+    ) -> str:
         settings = self.settings[message["queue"]]
         if message["cancelled"]:
             self._drop(message)

@@ -1,6 +1,5 @@
 """Tests `ack` with `then`, which atomically acknowledges a message and enqueues follow-up messages."""
 
-
 import pytest
 
 PAID = {"queue": "paid", "payload": {"order": 1}}

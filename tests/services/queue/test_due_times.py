@@ -86,9 +86,12 @@ def test_arbitrary_text_parses_or_raises_bad_cron(cron, zone):
 
 
 FIELDS = st.tuples(
-    st.sampled_from(["0", "30", "*/20", "5,35"]), st.sampled_from(["*", "2", "1-4", "*/3"]),
-    st.sampled_from(["*", "*/2", "29"]), st.just("*"), st.sampled_from(["*", "SUN", "1-5"]),
-)  # fmt: skip
+    st.sampled_from(["0", "30", "*/20", "5,35"]),
+    st.sampled_from(["*", "2", "1-4", "*/3"]),
+    st.sampled_from(["*", "*/2", "29"]),
+    st.just("*"),
+    st.sampled_from(["*", "SUN", "1-5"]),
+)
 ZONES = st.sampled_from(["UTC", BERLIN, "America/New_York"])
 BEGINS = st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1))
 

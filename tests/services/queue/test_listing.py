@@ -1,6 +1,5 @@
 """Tests the queue listing: sorting, filters, totals and cost."""
 
-
 import pytest
 
 from mufakat_server.services.queue import listing

@@ -64,10 +64,14 @@ class TestLimits:
         answers = [
             queue(command)
             for command in (
-                Enqueue("few", b"2"), Enqueue("small", b"1234"), Enqueue("third", b""), Dequeue("few"),
-                EnqueueBatch((("small", b"1", 0, 0, 0), ("few", b"2", 0, 0, 0))), Configure("third"),
+                Enqueue("few", b"2"),
+                Enqueue("small", b"1234"),
+                Enqueue("third", b""),
+                Dequeue("few"),
+                EnqueueBatch((("small", b"1", 0, 0, 0), ("few", b"2", 0, 0, 0))),
+                Configure("third"),
             )
-        ]  # fmt: skip
+        ]
         queue.machine.limits.set([("bytes_max", 301)])
         answers.append(queue(Enqueue("small", b"12")))
 

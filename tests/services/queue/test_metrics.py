@@ -1,6 +1,5 @@
 """Tests the per-queue Prometheus metrics and the limit on their number of series."""
 
-
 import pytest
 
 from mufakat_server.common.telemetry.metrics import Metrics

@@ -55,20 +55,24 @@ def as_refs(result):
 def random_command(random, number, last_id):
     queue, message_id = random.choice("ab"), random.randint(max(1, last_id - 30), max(1, last_id))
     new = payload(number, random.choice((20, 511, 512, 513, 2000)))
-    return random.choice((
-        commands.Enqueue(queue, new, random.randrange(2), random.choice((0, 0, 500)), random.choice((0, 0, 9000))),
-        commands.Enqueue(queue, new, group="g", headers=b'{"a":1}'),
-        commands.EnqueueBatch(((queue, new, 0, 0, 0),) * 9),
-        commands.Dequeue(queue, 3, 2000),
-        commands.Pop(queue),
-        commands.Ack(message_id),
-        commands.Nack(message_id),
-        commands.Reject(message_id),
-        commands.Cancel((message_id,)),
-        commands.Redrive(queue),
-        commands.Configure("a", dead_letter_queue="b"),
-        commands.Delete(queue) if random.random() < 0.1 else commands.Pop(queue),
-    ))  # fmt: skip
+    return random.choice(
+        (
+            commands.Enqueue(
+                queue, new, random.randrange(2), random.choice((0, 0, 500)), random.choice((0, 0, 9000))
+            ),
+            commands.Enqueue(queue, new, group="g", headers=b'{"a":1}'),
+            commands.EnqueueBatch(((queue, new, 0, 0, 0),) * 9),
+            commands.Dequeue(queue, 3, 2000),
+            commands.Pop(queue),
+            commands.Ack(message_id),
+            commands.Nack(message_id),
+            commands.Reject(message_id),
+            commands.Cancel((message_id,)),
+            commands.Redrive(queue),
+            commands.Configure("a", dead_letter_queue="b"),
+            commands.Delete(queue) if random.random() < 0.1 else commands.Pop(queue),
+        )
+    )
 
 
 @pytest.mark.long

@@ -1,6 +1,5 @@
 """Tests the cursor, search and cost of `peek`. `test_machine_random` covers the content and order of its pages."""
 
-
 import pytest
 
 from mufakat_server.common.structures.sorted_set import SortedSet

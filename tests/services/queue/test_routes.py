@@ -124,9 +124,12 @@ async def test_malformed_id_matches_no_message_and_no_move(served):
 
 @pytest.mark.parametrize(
     ("path", "body", "place"),
-    [("push", {"queue": "q", "payload": 1}, ""), ("enq", {"value": 1}, ""),
-     ("enq_batch", {"payload": 1}, "messages[1].")],
-)  # fmt: skip
+    [
+        ("push", {"queue": "q", "payload": 1}, ""),
+        ("enq", {"value": 1}, ""),
+        ("enq_batch", {"payload": 1}, "messages[1]."),
+    ],
+)
 async def test_ttl_must_be_longer_than_the_delay(served, path, body, place):
     """Otherwise the message would silently expire before any consumer could get it."""
 
@@ -213,8 +216,9 @@ async def test_search_is_paginated(served):
     assert [each["payload"]["invoice"] for each in first["messages"] + second["messages"]] == [1, 3, 5]
     assert second["next"] is None
     assert (status, refused["detail"]) == (
-        400, "The parameter `after` must be the `next` value of a page with the same `state`."
-    )  # fmt: skip
+        400,
+        "The parameter `after` must be the `next` value of a page with the same `state`.",
+    )
 
 
 async def test_a_queue_is_purged_and_deleted(served, monkeypatch):
@@ -243,11 +247,22 @@ async def test_a_queue_is_purged_and_deleted(served, monkeypatch):
 async def test_config_and_stats_use_the_same_setting_names_and_units(served):
     """`peek` shows the remaining TTL of a dead letter. Setting `message_ttl` to 0 removes the TTL."""
     settings = {
-        "visibility": 1.5, "max_deliveries": 3, "max_messages": 7, "max_bytes": 9_000, "message_ttl": 60,
-        "paused": False, "max_dead": 5, "max_dead_bytes": 5000, "dead_ttl": 60,
-        "retry_delay": 0.5, "retry_factor": 3, "retry_delay_max": 90, "dedup_window": 7, "dead_letter_queue": None,
+        "visibility": 1.5,
+        "max_deliveries": 3,
+        "max_messages": 7,
+        "max_bytes": 9_000,
+        "message_ttl": 60,
+        "paused": False,
+        "max_dead": 5,
+        "max_dead_bytes": 5000,
+        "dead_ttl": 60,
+        "retry_delay": 0.5,
+        "retry_factor": 3,
+        "retry_delay_max": 90,
+        "dedup_window": 7,
+        "dead_letter_queue": None,
         "labels": {"team": "post"},
-    }  # fmt: skip
+    }
     await served.upgrade().ok("config", {"queue": "q", **settings})
     await served.ok("push", {"queue": "q", "payload": 1})
     await served.ok("reject", {"msg_id": (await served.ok("deq", {"queue": "q"}))["msg_id"]})

@@ -1,6 +1,5 @@
 """Tests schedules in the state machine, which reads no wall clock and gets all times from commands."""
 
-
 from msgspec.structs import replace
 
 from mufakat_server.services.base.replicated.versions import since

@@ -60,10 +60,21 @@ async def test_cron_schedule_fires_every_monday_at_eight(served):
     assert (await served.ok("pop", {"queue": "jobs"}))["item"] == {"n": 1}
     (schedule,) = await shown(served)
     assert schedule == {
-        **WEEKLY, "priority": 0, "delay": 0, "ttl": None, "every": None, "missed": "last",
-        "next_due": "2026-12-28T08:00:00+01:00", "last_due": AT_EIGHT, "last_outcome": "fired",
-        "fired_total": 1, "refused_total": 0, "skipped_total": 0, "group": None, "dedup_id": None,
-    }  # fmt: skip
+        **WEEKLY,
+        "priority": 0,
+        "delay": 0,
+        "ttl": None,
+        "every": None,
+        "missed": "last",
+        "next_due": "2026-12-28T08:00:00+01:00",
+        "last_due": AT_EIGHT,
+        "last_outcome": "fired",
+        "fired_total": 1,
+        "refused_total": 0,
+        "skipped_total": 0,
+        "group": None,
+        "dedup_id": None,
+    }
 
 
 @pytest.mark.parametrize("end", ["ack", "reject"])
@@ -121,8 +132,9 @@ async def test_missed_times_fire_according_to_the_missed_setting(served, missed,
     assert passed(served, 5 * HOUR) == count
     (schedule,) = await shown(served)
     assert (schedule["last_due"], schedule["last_outcome"]) == (
-        "2026-12-21T11:00:00Z", "fired" if count else "missed",
-    )  # fmt: skip
+        "2026-12-21T11:00:00Z",
+        "fired" if count else "missed",
+    )
     assert passed(served, 5 * HOUR + 30 * MINUTE) == 1
 
 

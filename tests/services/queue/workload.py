@@ -59,11 +59,18 @@ class Workload:
         return feature in self._features and self._rng.random() < chance
 
     def _configure(self, queue: str) -> None:
-        self._apply(commands.Configure(
-            queue, visibility_ms=2_000, max_deliveries=2 if "dead_letters" in self._features else 0,
-            message_ttl_ms=self._rng.choice((0, TTL_MS)), dead_ttl_ms=TTL_MS, max_dead=self._rng.choice((2, 50)),
-            dedup_window_ms=2_000, labels=((SQS_LABEL, "1"),) if queue == SQS else (),
-        ))  # fmt: skip
+        self._apply(
+            commands.Configure(
+                queue,
+                visibility_ms=2_000,
+                max_deliveries=2 if "dead_letters" in self._features else 0,
+                message_ttl_ms=self._rng.choice((0, TTL_MS)),
+                dead_ttl_ms=TTL_MS,
+                max_dead=self._rng.choice((2, 50)),
+                dedup_window_ms=2_000,
+                labels=((SQS_LABEL, "1"),) if queue == SQS else (),
+            )
+        )
 
     def _message(self) -> commands.Enqueue:
         choice, driver = self._rng.choice, self._ledger.driver

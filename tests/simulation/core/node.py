@@ -83,9 +83,14 @@ class SimNode(Replica):
         self._timer_us = 0
         random = Random(f"{self.group.plan.seed} {self.id} {self.boots}")
         core = RaftCore(
-            self._config(), self.first_configuration, random=random, now_ms=self.now_ms(), hard_state=hard_state,
-            snapshot=snapshot, entries=entries,
-        )  # fmt: skip
+            self._config(),
+            self.first_configuration,
+            random=random,
+            now_ms=self.now_ms(),
+            hard_state=hard_state,
+            snapshot=snapshot,
+            entries=entries,
+        )
         self.driver = SimDriver(self, core, random)
         self.attach(self.driver)
         if snapshot is not None:

@@ -1,9 +1,9 @@
 """Runs one seed of the Raft core simulation. A run has these phases:
 
-    chaos      the nemesis injects faults for `EVENTS` events, or the host is only busy and the leader must stay
-    majority   a random majority is healed and the rest is frozen; it must elect a leader, commit and serve in time
-    all        all nodes are healed and must converge to the same state
-    after      no acknowledged write may be missing
+chaos      the nemesis injects faults for `EVENTS` events, or the host is only busy and the leader must stay
+majority   a random majority is healed and the rest is frozen; it must elect a leader, commit and serve in time
+all        all nodes are healed and must converge to the same state
+after      no acknowledged write may be missing
 """
 
 from __future__ import annotations
@@ -155,9 +155,7 @@ class Run:
             # Expiries must happen even without client traffic (known bug 76).
             return False
         members = [world.nodes[id] for id in leader.core.configuration.members]
-        return all(
-            node.dead or (node.up and node.applied_index == leader.core.log.last_index) for node in members
-        )
+        return all(node.dead or (node.up and node.applied_index == leader.core.log.last_index) for node in members)
 
     def _standing(self) -> list[str]:
         return [

@@ -239,9 +239,7 @@ class LeaderKeepsQuorumContact(Observer):
         if core.now_ms - known[1] <= 2 * config.heartbeat_ms:
             return
         voters = core.configuration.voters
-        contacts = [
-            core.now_ms if voter == node.id else core.progress[voter].acked_sent_ms for voter in voters
-        ]
+        contacts = [core.now_ms if voter == node.id else core.progress[voter].acked_sent_ms for voter in voters]
         contacts.sort(reverse=True)
         silent_ms = node.awake_ms(contacts[len(voters) // 2])
         # The leader checks its quorum at least once per heartbeat.

@@ -50,9 +50,7 @@ class LogMatching(Observer):
             elif found[1] is not entry and found[1] != entry:
                 self.fail(f"{node.id} holds another entry ({entry.index}, {entry.term}) than the others")
             elif found[0] != before and found[0] is not None and before is not None:
-                self.fail(
-                    f"{node.id} holds ({entry.index}, {entry.term}) behind term {before}, not {found[0]}"
-                )
+                self.fail(f"{node.id} holds ({entry.index}, {entry.term}) behind term {before}, not {found[0]}")
             before = entry.term
 
 

@@ -60,9 +60,16 @@ class Replica:
         #: The start and end of each pause that the core was told of.
         self._pauses: list[tuple[int, int]] = []
         for owner, name in (
-            (driver, "turn"), (driver, "dispatch"), (driver.applier, "apply"), (core, "receive"), (core, "propose"),
-            (core, "read"), (core, "take_ready"), (core, "snapshot_taken"), (core, "paused"),
-        ):  # fmt: skip
+            (driver, "turn"),
+            (driver, "dispatch"),
+            (driver.applier, "apply"),
+            (core, "receive"),
+            (core, "propose"),
+            (core, "read"),
+            (core, "take_ready"),
+            (core, "snapshot_taken"),
+            (core, "paused"),
+        ):
             setattr(owner, name, partial(getattr(self, f"_{name}"), getattr(owner, name)))
         self.notify("on_start")
         self._check_log()

@@ -141,9 +141,7 @@ class ProgressSane(Observer):
         end = core.log.last_index + 1
         for peer, progress in core.progress.items():
             if not progress.match_index < progress.next_index <= end:
-                self.fail(
-                    f"{node.id}: {peer} next {progress.next_index}, match {progress.match_index}, end {end}"
-                )
+                self.fail(f"{node.id}: {peer} next {progress.next_index}, match {progress.match_index}, end {end}")
 
 
 class InflightBounded(Observer):

@@ -81,9 +81,7 @@ class LeaseStopsFirst(Observer):
             return
         until_ms = core.leases.may_serve_until_ms(node.id)
         if leader_ms >= until_ms and leases.is_open(core):
-            self.fail(
-                f"{node.id} serves by its lease, {leader.id} takes it for ended {leader_ms - until_ms} ms ago"
-            )
+            self.fail(f"{node.id} serves by its lease, {leader.id} takes it for ended {leader_ms - until_ms} ms ago")
 
 
 class LeasesWithinAgreedDuration(Observer):

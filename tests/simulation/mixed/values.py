@@ -1,9 +1,9 @@
 """Clients that cache, invalidate and read values over HTTP and Redis, for `value_checker`.
 
-    view     a value with tags, often with the key tag of a user; written directly or under a fill lease
-    user     a value without tags
-    moved    the destination when a view is renamed
-    bulk     new keys, which fill the cache
+view     a value with tags, often with the key tag of a user; written directly or under a fill lease
+user     a value without tags
+moved    the destination when a view is renamed
+bulk     new keys, which fill the cache
 """
 
 from __future__ import annotations
@@ -109,13 +109,15 @@ class ValueUser(MixedClient):
 
     async def _invalidate(self) -> None:
         asked_us, key = self.now_us, self.random.choice(KEYS)
-        kind, name, path, body = self.random.choice((
-            *((TAG, tag, "/cache/invalidate", {"tag": tag}) for tag in TAGS),
-            (DELETE, key, "/cache/delete", {"key": key}),
-            (DELETE, key, "/cache/commit", {"delete": [key]}),
-            # The checker ignores an empty value.
-            (WRITE, key, "/cache/put", {"key": key, "val": ""}),
-        ))  # fmt: skip
+        kind, name, path, body = self.random.choice(
+            (
+                *((TAG, tag, "/cache/invalidate", {"tag": tag}) for tag in TAGS),
+                (DELETE, key, "/cache/delete", {"key": key}),
+                (DELETE, key, "/cache/commit", {"delete": [key]}),
+                # The checker ignores an empty value.
+                (WRITE, key, "/cache/put", {"key": key, "val": ""}),
+            )
+        )
         assert (await self.ask(path, body))["ok"]
         self._on_invalidated(kind, name, asked_us)
         await self._read()
@@ -133,10 +135,14 @@ class ValueUser(MixedClient):
         steps = [self._any_step(self.random.choice(VIEWS))]
         for _ in range(self.random.randint(3, 7)):
             key, ttl_ms = f"bulk-{self.new_key()}", self.random.choice((400, 60_000))
-            commands = self.random.choices((
-                [("SET", key, "x" * 200)], [("SET", key, "x", "PX", ttl_ms)],
-                [("HSET", key, "field", "x"), ("PEXPIRE", key, ttl_ms)],
-            ), (2, 4, 1))[0]  # fmt: skip
+            commands = self.random.choices(
+                (
+                    [("SET", key, "x" * 200)],
+                    [("SET", key, "x", "PX", ttl_ms)],
+                    [("HSET", key, "field", "x"), ("PEXPIRE", key, ttl_ms)],
+                ),
+                (2, 4, 1),
+            )[0]
             steps += map(Step, commands)
         await self._send(steps, is_transaction=True)
 
@@ -159,10 +165,15 @@ class ValueUser(MixedClient):
                 return Step(("SET", key, text), ((WRITE, key),), ((key, text),))
             case "keep":
                 # These commands write the view again, with its value and tags.
-                return self.random.choice((
-                    Step(("EXPIRE", view, 60)), Step(("PEXPIRE", view, 300)), Step(("PERSIST", view)),
-                    Step(("GETEX", view, "EX", 60), reads=(view,)), Step(("APPEND", view, "")),
-                ))  # fmt: skip
+                return self.random.choice(
+                    (
+                        Step(("EXPIRE", view, 60)),
+                        Step(("PEXPIRE", view, 300)),
+                        Step(("PERSIST", view)),
+                        Step(("GETEX", view, "EX", 60), reads=(view,)),
+                        Step(("APPEND", view, "")),
+                    )
+                )
         return _get(view)
 
     # Requests

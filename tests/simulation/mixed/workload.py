@@ -60,8 +60,11 @@ class Administrator(MixedClient):
 
 
 ROLES: dict[str, type[MixedClient]] = {
-    "values": ValueUser, "jobs": Worker, "locks": LockUser, "administrator": Administrator,
-}  # fmt: skip
+    "values": ValueUser,
+    "jobs": Worker,
+    "locks": LockUser,
+    "administrator": Administrator,
+}
 Probe = tuple[MixedClient, Callable[[], Coroutine[Any, Any, bool]], str]
 
 
@@ -80,8 +83,10 @@ class Workload:
         known_to_all, limits = Versions._known_to_all, tuple(replace(each, least=1) for each in store.LIMITS)
         with (
             patch.object(Versions, "_known_to_all", lambda each: min(known_to_all(each), self._version_max)),
-            patch.object(store, "LIMITS", limits), self.replicas.observed(), answers_timed(self),
-        ):  # fmt: skip
+            patch.object(store, "LIMITS", limits),
+            self.replicas.observed(),
+            answers_timed(self),
+        ):
             yield
 
     def first_probe(self) -> Probe:

@@ -110,9 +110,7 @@ BUGS = (
         "if False and",
         group="cache",
         symptom="a value is served past its time to live",
-        also=(
-            (f"{_INVALIDATIONS}.on_transitions", _IS_INVALIDATING, _IS_MORE + '{"expire"}:'),
-        ),
+        also=((f"{_INVALIDATIONS}.on_transitions", _IS_INVALIDATING, _IS_MORE + '{"expire"}:'),),
     ),
     Bug(
         "old_version_can_be_swapped",

@@ -41,8 +41,6 @@ BUGS = (
         "",
         group="cache",
         symptom="a stale read at a node that was removed a moment ago",
-        also=(
-            ("raft.core.leases:is_done", "raft.now_ms < raft.leases.earlier_member_until_ms(node)", "False"),
-        ),
+        also=(("raft.core.leases:is_done", "raft.now_ms < raft.leases.earlier_member_until_ms(node)", "False"),),
     ),
 )

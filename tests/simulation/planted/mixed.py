@@ -8,8 +8,10 @@ from tests.simulation.planted import Bug
 _REDIS = "services.protocols.redis."
 #: With this change, a counter with a short expiry looks like a lock.
 _COUNTER_IS_A_LOCK = (
-    _REDIS + "commands.strings:incr", "staged.intent.counters[staged.name(arguments[1])] = None", "pass",
-)  # fmt: skip
+    _REDIS + "commands.strings:incr",
+    "staged.intent.counters[staged.name(arguments[1])] = None",
+    "pass",
+)
 _bug = partial(Bug, group=MIXED)
 
 BUGS = (

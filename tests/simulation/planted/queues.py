@@ -103,9 +103,7 @@ BUGS = (
         "if False:",
         group="queue",
         symptom="a message that came back is overtaken by later ones",
-        also=(
-            ("services.queue.replicated.state:Lane.note_removed", "if not message.receipt:", "if True:"),
-        ),
+        also=(("services.queue.replicated.state:Lane.note_removed", "if not message.receipt:", "if True:"),),
     ),
     Bug(
         "dead_letter_is_lost",
@@ -167,7 +165,7 @@ BUGS = (
         "key_is_known_at_one_node",
         "services.base.api.call:Call.replicate_at",
         "        key = self.idempotency_key\n",
-        "        key = f\"{self.idempotency_key} {self.context.node_id}\"\n",
+        '        key = f"{self.idempotency_key} {self.context.node_id}"\n',
         group="queue",
         symptom="a message is put in twice by a repeat at another node",
     ),

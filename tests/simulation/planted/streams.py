@@ -13,9 +13,7 @@ BUGS = (
         "if False:",
         group="queue",
         symptom="a delivery stays out that was made to a stream which had closed",
-        also=(
-            (f"{_OUTBOX}._write_one", "if not is_delivered:", "if False:"),
-        ),
+        also=((f"{_OUTBOX}._write_one", "if not is_delivered:", "if False:"),),
     ),
     Bug(
         "end_of_a_stream_ends_with_its_connection",

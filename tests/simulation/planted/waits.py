@@ -48,9 +48,7 @@ BUGS = (
         "                self._items.clear()\n                return\n",
         group="lock",
         symptom="a lock is granted later to a client that has gone",
-        also=(
-            (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
-        ),
+        also=((f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),),
     ),
     Bug(
         "stop_answers_nobody_who_waits",
@@ -67,9 +65,7 @@ BUGS = (
         "except OutcomeUnknown:",
         group="lock",
         symptom="a client that leaves is granted the lock later",
-        also=(
-            (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
-        ),
+        also=((f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),),
     ),
     Bug(
         "stop_leaves_withdrawals_unsaid",
@@ -86,9 +82,7 @@ BUGS = (
         "except asyncio.CancelledError:",
         group="lock",
         symptom="a client that was told that the outcome is unknown holds the lock for ever",
-        also=(
-            (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
-        ),
+        also=((f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),),
     ),
     Bug(
         "each_request_has_a_place_of_its_own",

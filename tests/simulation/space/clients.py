@@ -18,8 +18,10 @@ PATIENCE_S = 40.0
 BYTES_PER_S = 20 * MIB
 #: The kinds of data, by group. A kind is also the name of its method, and of its queue.
 KINDS = {
-    "queue": ("payloads", "payloads", "headers"), "cache": ("values", "values", "pages", "lists"), "lock": ("holds",),
-}  # fmt: skip
+    "queue": ("payloads", "payloads", "headers"),
+    "cache": ("values", "values", "pages", "lists"),
+    "lock": ("holds",),
+}
 QUOTA = "quota"
 
 

@@ -212,9 +212,11 @@ def run_seed(seed: int) -> Outcome:
 
     try:
         with (
-            captured_logs(world), virtual_keepalive(world), fixed_version(),
+            captured_logs(world),
+            virtual_keepalive(world),
+            fixed_version(),
             patch.object(PayloadKeeper, "give_up", counted_give_up),
-        ):  # fmt: skip
+        ):
             run.run()
     except WorldFailed as error:
         outcome.failure, outcome.detail = str(error), run.describe()

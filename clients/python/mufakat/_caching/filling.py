@@ -90,9 +90,12 @@ class Filling(Generic[Value]):
     """Runs one `CachedCall`. `load` computes the value. `first` is a `new_read` that the caller has already sent."""
 
     def __init__(
-        self, client: ClientBase, call: CachedCall, load: Callable[[], Awaitable[Value]],
+        self,
+        client: ClientBase,
+        call: CachedCall,
+        load: Callable[[], Awaitable[Value]],
         first: FirstAttempt | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._first = first
         self._client = client
         # Read `calls` before `cache_breaker`. In a new event loop, reading `calls` creates a new circuit breaker.

@@ -200,8 +200,10 @@ class KeyTemplate:
             logger.warning(
                 "%s and %s share their cached values, because both use the key %r. Add a word to each `key`: "
                 "different words to separate the values, or the same word to share them.",
-                first._function_name, self._function_name, prefix + self._template,
-            )  # fmt: skip
+                first._function_name,
+                self._function_name,
+                prefix + self._template,
+            )
 
 
 #: Templates without a word, like "{a}:{b}", easily collide. Maps (prefix, literal text) to the first such template.

@@ -133,8 +133,10 @@ async def write(client: mufakat.Client, prefix: str, exchange: str, pages: Pages
         raise ChannelError(
             f"RESOURCE_ERROR - exchange {exchange!r} has {BINDINGS_PER_EXCHANGE_MAX} bindings, which is the limit; "
             "unbind or delete the queues that are not in use",
-            (50, 20), "Channel.queue_bind", "506",
-        )  # fmt: skip
+            (50, 20),
+            "Channel.queue_bind",
+            "506",
+        )
     # A renewed binding stays on its page. Otherwise a sender that reads page by page could miss it.
     page = copies[0].page if copies else await _page_with_room(client, prefix, exchange, pages)
     text = msgspec.json.encode(binding).decode()

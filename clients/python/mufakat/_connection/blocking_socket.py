@@ -82,9 +82,13 @@ class BlockingSocket:
         self._wait_ms = _waiter_of(self._socket)
         key = b64encode(os.urandom(16)).decode()
         fields = {
-            **headers, "Host": url.netloc.rpartition("@")[2], "Connection": "Upgrade", "Upgrade": "websocket",
-            "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": key,
-        }  # fmt: skip
+            **headers,
+            "Host": url.netloc.rpartition("@")[2],
+            "Connection": "Upgrade",
+            "Upgrade": "websocket",
+            "Sec-WebSocket-Version": "13",
+            "Sec-WebSocket-Key": key,
+        }
         request = ["GET /stream?notices=1 HTTP/1.1", *map(": ".join, fields.items()), "\r\n"]
         self._socket.sendall("\r\n".join(request).encode())
         until_s = time.monotonic() + CONNECT_SECONDS

@@ -338,9 +338,13 @@ class Nodes:
         on_health = self._leave_sick_nodes
         try:
             return await open_websocket(
-                session, address, self._headers, parse_float=self._parse_float, on_lost=self._on_lost,
+                session,
+                address,
+                self._headers,
+                parse_float=self._parse_float,
+                on_lost=self._on_lost,
                 on_health=on_health,
-            )  # fmt: skip
+            )
         except NoWebSocket:
             self._polling = self._polling or open_polling_session(self._trust)
             sessions = Sessions(session, self._polling)

@@ -43,9 +43,13 @@ class Consumer(Holder):
     """
 
     def __init__(
-        self, client: ClientBase, queue: str, visibility: float | None, concurrency: int,
+        self,
+        client: ClientBase,
+        queue: str,
+        visibility: float | None,
+        concurrency: int,
         retry: Backoff | None = RETRY,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.retry = retry
         self.client = client
         #: Sends requests. The client replaces its `calls` in a new event loop or after a fork; this is the original.

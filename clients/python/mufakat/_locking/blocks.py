@@ -65,8 +65,9 @@ class Blocks(Generic[Hold]):
             self._has_warned = True
             logger.warning(
                 "A block of the lock %r has ended in a thread or task that did not enter it. Its hold stays until "
-                "the other blocks have ended. Give each request its own `mk.lock(...).separate()`.", self._key,
-            )  # fmt: skip
+                "the other blocks have ended. Give each request its own `mk.lock(...).separate()`.",
+                self._key,
+            )
         return hold, unused
 
     def _exit(self, owner: Owner, generator: FrameType | None) -> tuple[Hold | None, list[Hold]]:

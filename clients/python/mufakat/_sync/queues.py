@@ -126,9 +126,16 @@ class Queue:
     ) -> str:
         """Enqueues a message. Returns its id, or the id of the existing message with the same `dedup_id`."""
         draft = self.draft(
-            payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
+            payload,
+            delay=delay,
+            at=at,
+            priority=priority,
+            ttl=ttl,
+            group=group,
+            dedup_id=dedup_id,
+            dedup=dedup,
             headers=headers,
-        )  # fmt: skip
+        )
         return self._queue._sent_id(self._calls.ask("queue.push", draft.body, key=key_of(key)))
 
     def send_many(
@@ -165,9 +172,16 @@ class Queue:
     ) -> Draft:
         """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically with the ack."""
         return self._queue.draft(
-            payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
+            payload,
+            delay=delay,
+            at=at,
+            priority=priority,
+            ttl=ttl,
+            group=group,
+            dedup_id=dedup_id,
+            dedup=dedup,
             headers=headers,
-        )  # fmt: skip
+        )
 
     def cancel(self, *ids: str) -> dict[str, str]:
         """Cancels these messages. Maps each id to `cancelled`, `in_flight` or `not_found`."""
@@ -258,9 +272,18 @@ class Queue:
     ) -> datetime:
         """Schedules a recurring message, which continues after this program exits. Returns the next due time."""
         scheduling = self._queue.schedule(
-            name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
-            ttl=ttl, group=group, dedup_id=dedup_id,
-        )  # fmt: skip
+            name,
+            payload=payload,
+            cron=cron,
+            zone=zone,
+            every=every,
+            missed=missed,
+            delay=delay,
+            priority=priority,
+            ttl=ttl,
+            group=group,
+            dedup_id=dedup_id,
+        )
         return self._portal.run(scheduling)
 
     def unschedule(self, name: str) -> bool:

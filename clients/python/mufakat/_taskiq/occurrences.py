@@ -61,8 +61,9 @@ class Occurrences:
         if sum(each is not None for each in (task.cron, task.time, interval)) > 1:
             logger.warning(
                 "every scheduler sends task %r, because one schedule combines `cron`, `time` or `interval`; "
-                "give each its own schedule", task.task_name,
-            )  # fmt: skip
+                "give each its own schedule",
+                task.task_name,
+            )
             return None
         if interval is not None:
             # Round the time as taskiq does, because its loop can wake up just before a full second.

@@ -173,8 +173,10 @@ class LoopWatch:
             logger.warning(
                 "%s blocks the event loop at %s:%s, so all other jobs wait: move the blocking call into "
                 "`await asyncio.to_thread(...)`, or write the job without `async`",
-                names, frames[-1].f_code.co_filename, frames[-1].f_lineno,
-            )  # fmt: skip
+                names,
+                frames[-1].f_code.co_filename,
+                frames[-1].f_lineno,
+            )
 
 
 def _has_answered(answered: SimpleQueue[None]) -> bool:

@@ -138,8 +138,11 @@ class Run:
             if 0 < (limit := stats["settings"]["max_deliveries"]) < handler.retry.max_attempts:
                 logger.warning(
                     "%s has max_attempts=%d, but queue %r allows only %d deliveries: raise its `max_deliveries`",
-                    handler.name, handler.retry.max_attempts, handler.queue, limit,
-                )  # fmt: skip
+                    handler.name,
+                    handler.retry.max_attempts,
+                    handler.queue,
+                    limit,
+                )
 
     async def _receive(self, handler: Handler, threads: Threads, jobs: Jobs) -> None:
         consumer = Consumer(self._client, handler.queue, handler.visibility, handler.concurrency, handler.retry)

@@ -35,8 +35,10 @@ PREPARE_SECONDS_MAX = 10.0
 CLEANUP_SECONDS_MAX = 30.0
 
 WORKLOADS: Mapping[str, Callable[[Plan, Sequence[Sender]], Workload]] = {
-    "lock": LockWorkload, "queue": QueueWorkload, "cache": CacheWorkload,
-}  # fmt: skip
+    "lock": LockWorkload,
+    "queue": QueueWorkload,
+    "cache": CacheWorkload,
+}
 #: Windows has no SIGHUP, and only Windows has SIGBREAK.
 _SIGNALS = [each for each in signal.Signals if each.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")]
 

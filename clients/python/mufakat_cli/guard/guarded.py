@@ -56,9 +56,14 @@ class Guarded:
         self._send("remaining", int(signal.SIGTERM))
 
     async def run(
-        self, words: Sequence[str], time_left_s: Callable[[], float], environ: Mapping[str, str], *,
-        leads_a_group: bool, grace_s: float,
-    ) -> Exit:  # fmt: skip
+        self,
+        words: Sequence[str],
+        time_left_s: Callable[[], float],
+        environ: Mapping[str, str],
+        *,
+        leads_a_group: bool,
+        grace_s: float,
+    ) -> Exit:
         """Runs the only command of this process. If this task is cancelled, the command is stopped first.
 
         Args:

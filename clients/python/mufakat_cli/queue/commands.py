@@ -234,9 +234,15 @@ def receive_command(
 @click.option("--drain", type=Seconds(), help="After SIGTERM, give running commands this time to finish.")
 @with_cluster
 def run_command(
-    cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None, drain: float | None,
-    *, follows_queue: bool,
-) -> None:  # fmt: skip
+    cluster: Cluster,
+    queue: str,
+    words: tuple[str, ...],
+    concurrency: int,
+    idle: float | None,
+    drain: float | None,
+    *,
+    follows_queue: bool,
+) -> None:
     """Run COMMAND for each message of QUEUE.
 
     COMMAND receives the value as a line on standard input. Exit code 0 acknowledges the message. If COMMAND

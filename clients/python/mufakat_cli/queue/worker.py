@@ -52,9 +52,14 @@ class Worker:
     """
 
     def __init__(
-        self, words: Sequence[str], concurrency: int, idle_s: float | None, drain_s: float | None, *,
+        self,
+        words: Sequence[str],
+        concurrency: int,
+        idle_s: float | None,
+        drain_s: float | None,
+        *,
         follows_queue: bool,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._follows_queue = follows_queue
         #: The queue's visibility timeout when the worker started.
         self._queue_visibility_s = 0.0

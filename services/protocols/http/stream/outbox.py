@@ -45,9 +45,12 @@ class Outbox:
     )  # fmt: skip
 
     def __init__(
-        self, request: web.Request, socket: web.WebSocketResponse, is_disconnected: Callable[[], bool],
+        self,
+        request: web.Request,
+        socket: web.WebSocketResponse,
+        is_disconnected: Callable[[], bool],
         on_overflow: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._request = request
         self._socket = socket
         self._transport = request.transport

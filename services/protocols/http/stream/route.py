@@ -110,8 +110,10 @@ class Streams:
             next_id = node_id if via == self._context.node_id else via
             address = nodes_of(self._context).get(next_id)
             if address is None:
-                raise refused("no_such_route", f"The node `{next_id[:60]}` is unknown here; list other nodes in "
-                              "MUFAKAT_SITE_NODES.")
+                raise refused(
+                    "no_such_route",
+                    f"The node `{next_id[:60]}` is unknown here; list other nodes in MUFAKAT_SITE_NODES.",
+                )
             socket = self._socket(request)
             await self._relays.serve(request, socket, Hop(next_id, address, node_id, wants_notices))
             return socket
@@ -142,9 +144,18 @@ class Streams:
         prefixes = token.prefixes if token is not None and token.is_limited else None
         site, id = site_for(settings, authority), self._context.reported_cluster_id
         return Greeting(
-            settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits, id,
-            self._sick_cause, crowded,
-        )  # fmt: skip
+            settings.node_id,
+            settings.groups,
+            VERSION,
+            site,
+            nodes,
+            role,
+            prefixes,
+            self._limits,
+            id,
+            self._sick_cause,
+            crowded,
+        )
 
     def _socket(self, request: web.Request) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""

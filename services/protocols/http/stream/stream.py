@@ -110,9 +110,14 @@ class Stream:
     """
 
     def __init__(
-        self, context: NodeContext, request: web.Request, socket: web.WebSocketResponse, token: Token | None,
-        find: Find, asked_from: str | None,
-    ) -> None:  # fmt: skip
+        self,
+        context: NodeContext,
+        request: web.Request,
+        socket: web.WebSocketResponse,
+        token: Token | None,
+        find: Find,
+        asked_from: str | None,
+    ) -> None:
         self.context = context
         self.token = token
         self.asked_from = asked_from

@@ -398,9 +398,13 @@ class RedisConnection(asyncio.Protocol):
         return batch, following
 
     def _await_batch(
-        self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand],
-        outcomes: asyncio.Future[list[Any]], began: float,
-    ) -> None:  # fmt: skip
+        self,
+        session: Session,
+        transport: asyncio.Transport,
+        batch: list[ClientCommand],
+        outcomes: asyncio.Future[list[Any]],
+        began: float,
+    ) -> None:
         """Replies to a submitted batch when it has run, without a task. Used when no other command is buffered."""
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:

@@ -25,9 +25,20 @@ from .writing import write_value
 
 #: A record starts with one of these bytes, or with the type byte of a key. Valkey has another meaning for the first.
 (
-    _KEY_METADATA, _SLOT_SIZES, _FUNCTIONS, _, _MODULE_DATA, _IDLE_TIME, _FREQUENCY, _PROPERTY, _TABLE_SIZES,
-    _EXPIRY_MS, _EXPIRY_SECONDS, _DATABASE, _END,
-) = range(243, 256)  # fmt: skip
+    _KEY_METADATA,
+    _SLOT_SIZES,
+    _FUNCTIONS,
+    _,
+    _MODULE_DATA,
+    _IDLE_TIME,
+    _FREQUENCY,
+    _PROPERTY,
+    _TABLE_SIZES,
+    _EXPIRY_MS,
+    _EXPIRY_SECONDS,
+    _DATABASE,
+    _END,
+) = range(243, 256)
 _HEADER_BYTES = 9
 _CHECKSUM_SINCE = 5
 #: A server ends a transfer to a replica with a random mark. `redis-cli --rdb -` cannot remove it from its output.

@@ -1,14 +1,14 @@
 """Encodes replies in RESP2, or in RESP3 after `HELLO 3`. The Python type of a reply selects its RESP type:
 
-    bytes        bulk string
-    str          simple string, such as "OK"
-    int          integer
-    bool         boolean (RESP2: 1 or 0)
-    float        double (RESP2: bulk string)
-    None         null
-    list, dict   array, map (RESP2: flat array of keys and values)
-    bytearray    replies that are already encoded
-    Encoded      the same, in pieces
+bytes        bulk string
+str          simple string, such as "OK"
+int          integer
+bool         boolean (RESP2: 1 or 0)
+float        double (RESP2: bulk string)
+None         null
+list, dict   array, map (RESP2: flat array of keys and values)
+bytearray    replies that are already encoded
+Encoded      the same, in pieces
 """
 
 from collections.abc import Iterable, Iterator

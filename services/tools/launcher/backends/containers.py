@@ -46,9 +46,7 @@ from .docker_engine import (
 PROJECT_DEFAULT = "mufakat"
 
 #: The settings that hold paths of TLS files. A container sees the folder of these files at `CERTIFICATES_MOUNT`.
-CERTIFICATE_VARIABLES = tuple(
-    f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
-)
+CERTIFICATE_VARIABLES = tuple(f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA"))
 CERTIFICATES_MOUNT = "/certs"
 #: A container sees the folder of the token file here.
 TOKENS_MOUNT = "/tokens"

@@ -147,9 +147,7 @@ def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
         process.wait()
 
 
-def run_logged(
-    command: Sequence[str], what: str, *, log_path: Path, environ: Mapping[str, str] = os.environ
-) -> int:
+def run_logged(command: Sequence[str], what: str, *, log_path: Path, environ: Mapping[str, str] = os.environ) -> int:
     """Runs a long command with its output in `log_path`, and returns the exit code.
 
     `what` is the progress text. If the command fails, the end of its output is printed.

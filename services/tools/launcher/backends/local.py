@@ -256,9 +256,7 @@ class LocalBackend(Backend):
 
     def _data_dirs(self) -> dict[Path, str]:
         """Maps data directories to node names. Covers the folders found in the home, and each current node."""
-        others = {
-            folder: f"{folder.parent.parent.name}/{folder.parent.name}" for folder in self._home.data_folders()
-        }
+        others = {folder: f"{folder.parent.parent.name}/{folder.parent.name}" for folder in self._home.data_folders()}
         return others | {self.data_dir(node): node.id for node in self.topology.nodes}
 
     def wipe(self) -> None:

@@ -27,12 +27,12 @@ _EXAMPLE = '{"key": "A", "client_id": "client1", "ttl": 60}'
 def state_of(member: LocalNode, group: str = "") -> str:
     """Returns the STATE column of a node.
 
-        running   is ready for requests          unready       runs, but is not ready
-        stopped   was stopped on request         dead          was killed or crashed
-        frozen    is paused                      partitioned   is cut off from its peers
-        removed   runs, but is not a member of `group` (or of any group)
-        away      was not started by this launcher, and does not respond
-        unknown   has a data directory that cannot be read
+    running   is ready for requests          unready       runs, but is not ready
+    stopped   was stopped on request         dead          was killed or crashed
+    frozen    is paused                      partitioned   is cut off from its peers
+    removed   runs, but is not a member of `group` (or of any group)
+    away      was not started by this launcher, and does not respond
+    unknown   has a data directory that cannot be read
     """
     if member.fault:
         return member.fault

@@ -65,9 +65,16 @@ class CacheWorkload(Workload):
     def _put(self) -> Request:
         key, lease = self._key_and_lease()
         return request(
-            "put", key=key, value=self._value(), node=self._node(), ttl_ms=self._ttl_ms(),
-            if_version=self._condition(key), tags=self._tags(), lease=lease, keep_copy=not self.chance(4),
-        )  # fmt: skip
+            "put",
+            key=key,
+            value=self._value(),
+            node=self._node(),
+            ttl_ms=self._ttl_ms(),
+            if_version=self._condition(key),
+            tags=self._tags(),
+            lease=lease,
+            keep_copy=not self.chance(4),
+        )
 
     def _put_many(self) -> Request:
         items = [(key, self._value(), self._ttl_ms(), self._condition(key), self._tags()) for key in self._keys(2)]

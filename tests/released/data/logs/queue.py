@@ -88,9 +88,13 @@ class QueueWorkload(Workload):
         if self.chance(2):
             return request("reach_date", wall_ms=self._wall_ms)
         return request(
-            "change_delay", queue=self._queue(), old_ms=self.one_of(700, 5_000), new_ms=self.one_of(0, 9_000),
-            before_id=self.one_of(0, self._last_id), after_id=self.one_of(0, self._last_id // 2),
-        )  # fmt: skip
+            "change_delay",
+            queue=self._queue(),
+            old_ms=self.one_of(700, 5_000),
+            new_ms=self.one_of(0, 9_000),
+            before_id=self.one_of(0, self._last_id),
+            after_id=self.one_of(0, self._last_id // 2),
+        )
 
     def _delivery(self) -> dict[str, Any]:
         message_id, receipt = self.random.choice(self._deliveries)
@@ -108,10 +112,14 @@ class QueueWorkload(Workload):
             return request("pop", queue=self._queue(), waits=self.chance(3))
         return request(
             self.one_of("deq", "receive"),
-            queue=self._queue(), max=self.one_of(1, 2, 4), visibility_ms=self.one_of(0, 900, 4_000),
-            waits=self.chance(3), several=self.chance(3), wall_ms=self.one_of(0, 0, self._wall_ms),
+            queue=self._queue(),
+            max=self.one_of(1, 2, 4),
+            visibility_ms=self.one_of(0, 900, 4_000),
+            waits=self.chance(3),
+            several=self.chance(3),
+            wall_ms=self.one_of(0, 0, self._wall_ms),
             **self.one_of({}, {"consumer": "c1", "node": "n1"}, {"consumer": "c2", "node": "n2"}),
-        )  # fmt: skip
+        )
 
     def _settle(self) -> Request:
         delivery, reason = self._delivery(), self.one_of("", "failed")
@@ -169,10 +177,18 @@ class QueueWorkload(Workload):
             return request("fire", firings=[firing], again_ms=now_ms + 1_000, headers=headers)
         cron, zone, every_ms = self.one_of(("* * * * *", "Europe/Berlin", 0), ("", "", 500))
         return request(
-            "schedule", name=name, **dict(zip(MESSAGE_FIELDS, self._message(), strict=True)), cron=cron, zone=zone,
-            every_ms=every_ms, missed=self.one_of("none", "last", "all"), since_ms=now_ms, next_ms=now_ms + 500,
-            group=self.one_of("", "g0"), dedup_id=self.one_of("", "d0"),
-        )  # fmt: skip
+            "schedule",
+            name=name,
+            **dict(zip(MESSAGE_FIELDS, self._message(), strict=True)),
+            cron=cron,
+            zone=zone,
+            every_ms=every_ms,
+            missed=self.one_of("none", "last", "all"),
+            since_ms=now_ms,
+            next_ms=now_ms + 500,
+            group=self.one_of("", "g0"),
+            dedup_id=self.one_of("", "d0"),
+        )
 
     def _move(self) -> Request:
         moves = getattr(self.machine.inner.store, "moves", None)

@@ -67,9 +67,22 @@ class QueueVersion9Script:
     def _schedule_with_an_id(self) -> Iterator[Step]:
         """The schedule skips its due times while its previous message is in the queue."""
         yield request(
-            "schedule", name="report", queue="reports", payload=b"1", priority=0, delay_ms=0, ttl_ms=0, cron="",
-            zone="", every_ms=500, missed="all", since_ms=WALL_MS, next_ms=WALL_MS + 500, group="g", dedup_id="id",
-        )  # fmt: skip
+            "schedule",
+            name="report",
+            queue="reports",
+            payload=b"1",
+            priority=0,
+            delay_ms=0,
+            ttl_ms=0,
+            cron="",
+            zone="",
+            every_ms=500,
+            missed="all",
+            since_ms=WALL_MS,
+            next_ms=WALL_MS + 500,
+            group="g",
+            dedup_id="id",
+        )
         for now_ms in (WALL_MS + 1_000, WALL_MS + 2_000):
             revision = self._machine.inner.store.schedules.get("report").revision
             firing = ("report", revision, (now_ms - 500, now_ms), 0, now_ms, now_ms + 500)

@@ -55,9 +55,14 @@ class RedisWorkload(Workload):
         }
         fields = {"versions": ()} | {name: value for name, value in optional.items() if self.chance(4)}
         return request(
-            "commit", changes=changes, node=node, sender=node, number=self._numbers[node] - 2 * self.chance(20),
-            edits=[self._edit(key) for key in edited], **fields,
-        )  # fmt: skip
+            "commit",
+            changes=changes,
+            node=node,
+            sender=node,
+            number=self._numbers[node] - 2 * self.chance(20),
+            edits=[self._edit(key) for key in edited],
+            **fields,
+        )
 
     def _ttl_ms(self) -> int | None:
         return self.one_of(None, None, KEEP_EXPIRY, KEEP_EXPIRY, 600, 8_000)

@@ -54,9 +54,21 @@ def _sweep_scopes() -> Iterator[Step]:
 def _skipped_runs(workload: Workload) -> Iterator[Step]:
     """The first message of a schedule is still running at its next due times."""
     yield request(
-        "schedule", name="report", queue="reports", payload=b"1", priority=0, delay_ms=0, ttl_ms=0, cron="", zone="",
-        every_ms=500, missed="all", since_ms=WALL_MS, next_ms=WALL_MS + 500, dedup_id="id",
-    )  # fmt: skip
+        "schedule",
+        name="report",
+        queue="reports",
+        payload=b"1",
+        priority=0,
+        delay_ms=0,
+        ttl_ms=0,
+        cron="",
+        zone="",
+        every_ms=500,
+        missed="all",
+        since_ms=WALL_MS,
+        next_ms=WALL_MS + 500,
+        dedup_id="id",
+    )
     for now_ms in (WALL_MS + 1_000, WALL_MS + 2_000):
         revision = workload.machine.inner.store.schedules.get("report").revision
         firing = ("report", revision, (now_ms - 500, now_ms), 0, now_ms, now_ms + 500)

@@ -140,18 +140,40 @@ async def test_trusted_hosts_and_origins_are_accepted(open_client):
 @pytest.mark.parametrize(
     ("asked", "header", "values", "named"),
     [
-        (("GET", "/health"), "Host",
-         ("evil.example", "evil.example:8000", "localhost.evil.example", "node3:8000", "xlocalhost", "[bad",
-          "127.1.x"),
-         "MUFAKAT_ALLOWED_HOSTS"),
-        (ACQUIRE, "Origin",
-         ("http://evil.example", "https://localhost.evil.example", "null", "http://203.0.113.9", "http://[bad", "",
-          "file://"),
-         ""),
-        *((("GET", path), "Sec-Fetch-Site", ("cross-site",), "Sec-Fetch-Site")
-          for path in ("/cache/read", "/status", "/health", "/nowhere")),
+        (
+            ("GET", "/health"),
+            "Host",
+            (
+                "evil.example",
+                "evil.example:8000",
+                "localhost.evil.example",
+                "node3:8000",
+                "xlocalhost",
+                "[bad",
+                "127.1.x",
+            ),
+            "MUFAKAT_ALLOWED_HOSTS",
+        ),
+        (
+            ACQUIRE,
+            "Origin",
+            (
+                "http://evil.example",
+                "https://localhost.evil.example",
+                "null",
+                "http://203.0.113.9",
+                "http://[bad",
+                "",
+                "file://",
+            ),
+            "",
+        ),
+        *(
+            (("GET", path), "Sec-Fetch-Site", ("cross-site",), "Sec-Fetch-Site")
+            for path in ("/cache/read", "/status", "/health", "/nowhere")
+        ),
     ],
-)  # fmt: skip
+)
 async def test_untrusted_hosts_and_origins_are_rejected(open_client, asked, header, values, named):
     """Another website must not reach the node through a visitor's browser. The cases include DNS rebinding and
     `<img src="http://localhost:8001/cache/read?...">`, which sends no Origin."""

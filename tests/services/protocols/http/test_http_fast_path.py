@@ -51,8 +51,7 @@ ASKED = {
 
 
 class Asked:
-    """Sends all requests to a new simulated node. Records the responses, the metrics and the uses of the fast path.
-    """
+    """Sends all requests to a new simulated node. Records the responses, metrics and uses of the fast path."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, further: bytes, settings: Mapping[str, str]) -> None:
         self.directly: list[str] = []

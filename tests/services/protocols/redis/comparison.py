@@ -21,9 +21,12 @@ UNORDERED = {
 }  # fmt: skip
 #: Commands with a random reply, and the command that lists the candidates.
 DRAWS = {
-    b"SPOP": "SMEMBERS {}", b"SRANDMEMBER": "SMEMBERS {}", b"HRANDFIELD": "HGETALL {}",
-    b"ZRANDMEMBER": "ZRANGE {} 0 -1 WITHSCORES", b"RANDOMKEY": "KEYS *",
-}  # fmt: skip
+    b"SPOP": "SMEMBERS {}",
+    b"SRANDMEMBER": "SMEMBERS {}",
+    b"HRANDFIELD": "HGETALL {}",
+    b"ZRANDMEMBER": "ZRANGE {} 0 -1 WITHSCORES",
+    b"RANDOMKEY": "KEYS *",
+}
 #: The first byte of a payload that Redis 7.0 cannot read.
 STREAM_WITH_ACTIVE_TIMES = 21
 FIELD_TIMES = {b"HTTL": 1000, b"HPTTL": 1, b"HEXPIRETIME": 1000, b"HPEXPIRETIME": 1}

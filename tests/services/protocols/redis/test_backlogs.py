@@ -201,9 +201,10 @@ async def a_script_scans_for_a_group_of_keys(client, scale):
 
 #: These tasks take more than a second even at scale 1, so they run only at night.
 SLOW_TASKS = (
-    laravel_moves_due_jobs, dramatiq_recovers_the_messages_of_a_dead_worker,
+    laravel_moves_due_jobs,
+    dramatiq_recovers_the_messages_of_a_dead_worker,
     a_consumer_reads_a_stream_without_a_count,
-)  # fmt: skip
+)
 TASKS = (
     bullmq_removes_completed_jobs, cacheops_invalidates_queries, symfony_invalidates_a_tag, a_script_pops_a_large_job,
     rq_enqueues_jobs_and_empties_the_queue, a_pipeline_and_mset_write_many_keys, celery_stores_and_publishes_a_result,

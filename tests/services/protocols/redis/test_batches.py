@@ -47,9 +47,17 @@ async def test_the_leader_reuses_its_collections_and_then_forgets_them(redis, cl
 async def test_a_pipeline_continues_after_errors(client):
     """A rejected command has no effect, even if it fails halfway, and does not affect the others."""
     told = await client.together(
-        ("SET", "a", "x"), ("SET", LONG_KEY, 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"),
-        ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"), ("MSET", "b", 7, LONG_KEY, 1),
-    )  # fmt: skip
+        ("SET", "a", "x"),
+        ("SET", LONG_KEY, 2),
+        ("SET", "b", 3),
+        ("SET", "c", 4, "EX", "x"),
+        ("GET", "a"),
+        ("INCR", "a"),
+        ("APPEND", "a", "y"),
+        ("NOSUCH",),
+        ("GET", "a"),
+        ("MSET", "b", 7, LONG_KEY, 1),
+    )
 
     assert (told[::2], [type(each) for each in told[1::2]]) == (["OK", "OK", b"x", 2, b"xy"], [Refused] * 5)
     assert await client("MGET", "a", "b", "c") == [b"xy", b"3", None]
@@ -135,8 +143,9 @@ async def test_the_node_that_received_a_write_gets_the_line_in_state_m(redis, cl
     before = redis.cluster.log.index
 
     assert [redis.cluster.machine.store.line(key).stored_directory.holders for key in "ab"] == [
-        (("node1", "M"),), (("node2", "M"),),
-    ]  # fmt: skip
+        (("node1", "M"),),
+        (("node2", "M"),),
+    ]
     assert (await other("GET", "b"), redis.cluster.log.index) == (b"2", before)
 
 

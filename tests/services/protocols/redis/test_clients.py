@@ -75,9 +75,13 @@ async def test_the_list_shows_what_each_connection_does(redis, client):
     found = await listed(client)
 
     assert [" ".join(each[name] for name in ("flags", "cmd", "psub", "multi", "watch")) for each in found] == [
-        "N client|list 0 -1 0", "N get 0 -1 0", "P psubscribe 1 -1 0", "x incr 0 1 1", "b blpop 0 -1 0",
+        "N client|list 0 -1 0",
+        "N get 0 -1 0",
+        "P psubscribe 1 -1 0",
+        "x incr 0 1 1",
+        "b blpop 0 -1 0",
         "O monitor 0 -1 0",
-    ]  # fmt: skip
+    ]
     assert list(found[0]) == FIELDS.split()
     assert (found[0]["addr"], found[0]["laddr"]) == (client.address, f"127.0.0.1:{redis.ports['node1']}")
 

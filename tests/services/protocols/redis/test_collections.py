@@ -185,9 +185,13 @@ async def test_removed_collections_free_all_counted_memory(redis, client):
 
 async def test_http_shows_collections_as_json(redis, client):
     await client.together(
-        ("HSET", "h", "name", "Arya", "photo", b"\xff"), ("RPUSH", "l", 1, "two"), ("SADD", "s", "b", "a"),
-        ("ZADD", "z", "inf", "top", 1.5, "low"), ("XADD", "x", "1-2", "a", "b"), ("SETBIT", "b", 0, 1),
-    )  # fmt: skip
+        ("HSET", "h", "name", "Arya", "photo", b"\xff"),
+        ("RPUSH", "l", 1, "two"),
+        ("SADD", "s", "b", "a"),
+        ("ZADD", "z", "inf", "top", 1.5, "low"),
+        ("XADD", "x", "1-2", "a", "b"),
+        ("SETBIT", "b", 0, 1),
+    )
 
     items = (await redis.cluster.post("/cache/mget", {"keys": [*"hlszxb"]}, "node2"))["items"]
 

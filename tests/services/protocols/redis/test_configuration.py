@@ -9,10 +9,13 @@ async def test_the_request_limits_can_be_read_but_not_set(redis, client):
     limits = limits_of(redis.cluster.hosts["node1"])
 
     assert await client("CONFIG", "GET", "mufakat-*") == [
-        b"mufakat-key-bytes-max", b"%d" % limits.key_bytes,
-        b"mufakat-value-bytes-max", b"%d" % limits.value_bytes,
-        b"mufakat-command-bytes-max", b"%d" % limits.command_bytes,
-    ]  # fmt: skip
+        b"mufakat-key-bytes-max",
+        b"%d" % limits.key_bytes,
+        b"mufakat-value-bytes-max",
+        b"%d" % limits.value_bytes,
+        b"mufakat-command-bytes-max",
+        b"%d" % limits.command_bytes,
+    ]
     assert (await client("CONFIG", "SET", "mufakat-key-bytes-max", 5)).startswith("ERR Unknown option")
 
 

@@ -179,9 +179,12 @@ async def test_hash_behaves_like_two_dicts(redis, client, other, clock, seed):
 
 async def test_leader_removes_untouched_fields_of_copied_and_moved_hashes(redis, client, clock):
     await client.together(
-        ("HSET", "a", "f", 1), ("HEXPIRE", "a", 1, "FIELDS", 1, "f"), ("COPY", "a", b"\xff", "DB", 3),
-        ("RENAME", "a", "h"), ("HSET", "h", "stays", 1),
-    )  # fmt: skip
+        ("HSET", "a", "f", 1),
+        ("HEXPIRE", "a", 1, "FIELDS", 1, "f"),
+        ("COPY", "a", b"\xff", "DB", 3),
+        ("RENAME", "a", "h"),
+        ("HSET", "h", "stays", 1),
+    )
     with redis.cluster.replica().behind_a_snapshot():
         clock.now_ms += 1000
 

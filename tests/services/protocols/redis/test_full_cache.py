@@ -130,9 +130,14 @@ async def test_workers_start_and_take_jobs_while_producers_get_oom(redis, client
     await fill_with(client, filler)
 
     for words in (
-        "SADD bindings worker", "SET mutex token NX EX 60", "LPUSH replies hello", "ZADD unacked 1 tag",
-        "XGROUP CREATECONSUMER stream g worker", "XREADGROUP GROUP g second STREAMS stream 0", "SETEX result 60 done",
-    ):  # fmt: skip
+        "SADD bindings worker",
+        "SET mutex token NX EX 60",
+        "LPUSH replies hello",
+        "ZADD unacked 1 tag",
+        "XGROUP CREATECONSUMER stream g worker",
+        "XREADGROUP GROUP g second STREAMS stream 0",
+        "SETEX result 60 done",
+    ):
         assert not isinstance(await client(*words.split()), Refused), words
     await fill_with(client, "HSET record:# field $")
     take = "redis.call('ltrim', 'jobs', 1, -1) return redis.call('rpush', 'mine', 'a')"

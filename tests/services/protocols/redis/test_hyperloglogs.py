@@ -15,9 +15,12 @@ from tests.tiers import needs_redis
 
 #: From Redis 7.4: the number of elements, their count, and the start of the value's SHA-1.
 RECORDED = [
-    (0, 0, "e2c2a4d6f667"), (3, 3, "2d9472e86250"), (100, 100, "e25110c85922"), (1500, 1503, "4400c716715e"),
+    (0, 0, "e2c2a4d6f667"),
+    (3, 3, "2d9472e86250"),
+    (100, 100, "e25110c85922"),
+    (1500, 1503, "4400c716715e"),
     (5000, 4977, "71497ff32259"),
-]  # fmt: skip
+]
 
 
 def adding(elements, at_once):

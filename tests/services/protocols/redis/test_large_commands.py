@@ -251,5 +251,6 @@ async def test_http_leaves_out_a_very_large_bitmap_or_element(redis, client, mon
     await client.together(("SETBIT", "b", 8 * 5000, 1), ("RPUSH", "l", "a", "x" * 5001, "b"))
 
     assert [(await redis.cluster.post("/cache/get", {"key": key}))["val"] for key in "bl"] == [
-        {"$type": "bitmap", "length": 5001, "items": []}, {"$type": "list", "length": 3, "items": ["a"]},
-    ]  # fmt: skip
+        {"$type": "bitmap", "length": 5001, "items": []},
+        {"$type": "list", "length": 3, "items": ["a"]},
+    ]

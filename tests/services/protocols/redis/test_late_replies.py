@@ -1,6 +1,5 @@
 """Tests that a node does not report an expired lock as acquired when the result of its commit arrives late."""
 
-
 import pytest
 
 from mufakat_server.services.cache.replicated.commands import Put

@@ -120,8 +120,9 @@ async def test_most_of_a_large_sorted_set_can_be_removed(client):
     assert await client("ZREMRANGEBYSCORE", "due", 0, 3999) == 4000
     assert await client("ZREMRANGEBYRANK", "due", 0, -3) == 4998
     assert await client.together(("ZRANGE", "due", 0, -1), ("ZMSCORE", "due", 8999, 5)) == [
-        [b"8998", b"8999"], [b"8999", None],
-    ]  # fmt: skip
+        [b"8998", b"8999"],
+        [b"8999", None],
+    ]
 
 
 @pytest.mark.parametrize(

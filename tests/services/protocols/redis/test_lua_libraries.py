@@ -194,11 +194,14 @@ def test_values_survive_json_and_messagepack(evaluate):
 @pytest.mark.long
 def test_long_strings_survive_json(evaluate):
     """Long strings are escaped in chunks, so that a script can be aborted between two chunks."""
-    assert evaluate("""(function()
+    assert (
+        evaluate("""(function()
         local text = ('a"\\n\\\\b\\200'):rep(50000)
         local found = cjson.decode(cjson.encode({text, ('x'):rep(300000), ''}))
         return found[1] == text, #found[2], found[3]
-    end)()""") == "true 300000 ''"
+    end)()""")
+        == "true 300000 ''"
+    )
 
 
 def test_a_long_string_costs_a_tenth_of_its_length_in_steps(evaluate):

@@ -173,9 +173,10 @@ def test_the_fast_paths_agree_with_the_normal_parser(seed, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "data", [(said("PING") + b"PING\r\n") * 5_000, said("GET", "\r\n") * 5_000, said(*["a", "\r\n"] * 5_000)],
+    "data",
+    [(said("PING") + b"PING\r\n") * 5_000, said("GET", "\r\n") * 5_000, said(*["a", "\r\n"] * 5_000)],
     ids=["inline", "pipeline", "arguments"],
-)  # fmt: skip
+)
 def test_input_that_needs_the_normal_parser_is_split_only_once(data):
     parser = new_parser(10**6)
     parser._split_commands = commands = Mock(wraps=parser._split_commands)

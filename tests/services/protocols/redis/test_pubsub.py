@@ -43,8 +43,10 @@ async def test_channels_patterns_and_shard_channels_are_counted_across_nodes(red
 
     assert counts == [1, 2, 0]
     assert [await each.heard() for each in (plain, pattern, shard)] == [
-        [b"message", b"news", b"p"], [b"pmessage", b"n*", b"news", b"p"], [b"smessage", b"news", b"s"],
-    ]  # fmt: skip
+        [b"message", b"news", b"p"],
+        [b"pmessage", b"n*", b"news", b"p"],
+        [b"smessage", b"news", b"s"],
+    ]
     assert await plain("UNSUBSCRIBE") == [b"unsubscribe", b"news", 0]
     assert await client.together(("PUBSUB", "NUMSUB", "news"), ("PUBSUB", "NUMPAT")) == [[b"news", 0], 1]
 
@@ -106,9 +108,15 @@ async def test_unconfirmed_commands_take_effect_in_order_of_arrival(redis, clien
     redis.cluster.replica("node2").behind.set()
 
     assert [await other.heard() for _ in range(8)] == [
-        [b"subscribe", b"a", 1], [b"pong", b""], [b"message", b"a", b"1"], [b"subscribe", b"b", 2],
-        [b"message", b"a", b"2"], [b"message", b"b", b"2"], [b"unsubscribe", b"a", 1], "OK",
-    ]  # fmt: skip
+        [b"subscribe", b"a", 1],
+        [b"pong", b""],
+        [b"message", b"a", b"1"],
+        [b"subscribe", b"b", 2],
+        [b"message", b"a", b"2"],
+        [b"message", b"b", b"2"],
+        [b"unsubscribe", b"a", 1],
+        "OK",
+    ]
 
 
 async def test_reset_cancels_an_unconfirmed_subscription(redis, client, other):
@@ -203,8 +211,9 @@ async def test_expired_and_deleted_keys_are_announced_but_renamed_keys_are_not(r
     redis.cluster.log.advance(100)
 
     assert [(await events.heard())[2:] for _ in range(2)] == [
-        [b"__keyevent@3__:del", b"b"], [b"__keyevent@3__:expired", b"\xff"],
-    ]  # fmt: skip
+        [b"__keyevent@3__:del", b"b"],
+        [b"__keyevent@3__:expired", b"\xff"],
+    ]
     assert (await by_key.heard())[2] == b"expired"
     assert await everything("PING") == [b"pong", b""]
 

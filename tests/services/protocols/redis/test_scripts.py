@@ -40,10 +40,12 @@ REPLIES = {
     "#!lua flags=no-writes\nreturn 5": 5,
     "return {pcall(error, 'x')}": [None, b"x"],
     "return {pcall(function() local x = ('a'):find('%') end)}": [
-        None, b"user_script:1: malformed pattern (ends with '%')"
+        None,
+        b"user_script:1: malformed pattern (ends with '%')",
     ],
     "return {xpcall(function() local x = ('a'):rep() end, function(problem) return problem:sub(1, 15) end)}": [
-        None, b"user_script:1: "
+        None,
+        b"user_script:1: ",
     ],
     "return {pcall(string.find, 'a', '%')}": [None, b"malformed pattern (ends with '%')"],
     "redis.call('set', 'a', 'x') local _, e = pcall(redis.call, 'incr', 'a') return 'failed: ' .. e": (
@@ -55,7 +57,9 @@ REPLIES = {
     "return coroutine.wrap(function() coroutine.yield(7) end)()": 7,
     "return loadstring('return KEYS[1]')()": b"a",
     "return {pcall(coroutine.resume, coroutine.create(function() redis.call('get') end))}": [
-        1, None, "ERR Wrong number of args calling Redis command from script"
+        1,
+        None,
+        "ERR Wrong number of args calling Redis command from script",
     ],
     "redis.setresp(3) return tostring(redis.call('get', 'none'))": b"nil",
     "redis.setresp(2) redis.call('set', 'b', 2) return redis.call('mget', 'a', 'b')": [None, b"2"],
@@ -63,14 +67,22 @@ REPLIES = {
     "return {redis.REDIS_VERSION_NUM, redis.call('info', 'server'):match('version:(%S+)')}": [0x070400, b"7.4.0"],
     "return {load(('return KEYS[1]'):gmatch('.'))(), type(gcinfo())}": [b"a", b"number"],
     "return {{double = 1.5}, {map = {a = 1}}, {set = {a = true}}, {big_number = '12'}}": [
-        b"1.5", [b"a", 1], [b"a"], b"12"
+        b"1.5",
+        [b"a", 1],
+        [b"a"],
+        b"12",
     ],
     "return redis.call('ping').ok .. redis.call('echo', 'x') .. redis.REDIS_VERSION": b"PONGx7.4.0",
     "local names = {} for name in pairs(bit) do names[#names + 1] = name end return #names > 5": 1,
     "return bit.band(7, 3) + cmsgpack.unpack(cmsgpack.pack(1)) + struct.unpack('>I2', struct.pack('>I2', 5))": 9,
     "return {('a,b'):match('(%w),(%w)')}": [b"a", b"b"],
     "return {('2026-01-02T03:04:05'):match('(%d+)-(%d+)-(%d+)T(%d+):(%d+):(%d+)')}": [
-        b"2026", b"01", b"02", b"03", b"04", b"05"
+        b"2026",
+        b"01",
+        b"02",
+        b"03",
+        b"04",
+        b"05",
     ],
     "return #(' x '):rep(300):gsub('^%s*(.-)%s*$', '%1')": 898,
     "return #('a=1&'):rep(300):gsub('(%w+)=(%w+)&', '%2')": 300,
@@ -156,9 +168,12 @@ async def test_a_script_that_one_node_has_loaded_is_known_to_all(client, other):
 
 async def test_a_rejected_script_is_not_stored_but_a_failed_script_is(client, other):
     for text, keys_count, stored in (
-        (b"return 1 +", 0, 0), (b" " * (lua.TEXT_BYTES_MAX + 1), 0, 0), (b"#!js\n", 0, 0), (b"return 1", 5, 0),
+        (b"return 1 +", 0, 0),
+        (b" " * (lua.TEXT_BYTES_MAX + 1), 0, 0),
+        (b"#!js\n", 0, 0),
+        (b"return 1", 5, 0),
         (b"error('x')", 0, 1),
-    ):  # fmt: skip
+    ):
         assert isinstance(await client("EVAL", text, keys_count), Refused)
         assert await other("SCRIPT", "EXISTS", digest_of(text)) == [stored], text[:20]
 
@@ -212,10 +227,16 @@ async def test_the_keys_and_flags_of_a_script_are_checked(client):
 async def test_a_script_leaves_no_state_for_the_next_script(client):
     """All scripts run in one interpreter, so they must be isolated from each other."""
     for text in (
-        "rawset(_G, 'left', 1)", "rawset(string, 'left', 1)", "table.insert(math, 1)", "KEYS.left = 1",
-        "pcall(loadstring, 'left = 1')", "local _, t = pairs(string) t.left = 1", "getmetatable(_G)",
-        "cjson.encode_sparse_array(true)", "setmetatable(string, {})",
-    ):  # fmt: skip
+        "rawset(_G, 'left', 1)",
+        "rawset(string, 'left', 1)",
+        "table.insert(math, 1)",
+        "KEYS.left = 1",
+        "pcall(loadstring, 'left = 1')",
+        "local _, t = pairs(string) t.left = 1",
+        "getmetatable(_G)",
+        "cjson.encode_sparse_array(true)",
+        "setmetatable(string, {})",
+    ):
         await client("EVAL", text, 0)
 
     assert await client("EVAL", "return {rawget(_G, 'left'), string.left, math[1], KEYS.left}", 0) == []
@@ -250,10 +271,19 @@ async def test_a_lagging_node_finds_a_loaded_script(redis, client, other):
 
 async def test_a_command_gets_the_shortest_text_of_a_number_as_in_redis_7_4(client):
     texts = {
-        "0.1": b"0.1", "1 / 3": b"0.3333333333333333", "1e-5": b"0.00001", "1.5e-7": b"1.5e-7", "-7": b"-7",
-        "-tonumber('0')": b"0", "2 ^ 53 - 1": b"9007199254740991", "1e17": b"100000000000000000",
-        "2 ^ 62": b"4611686018427387904", "-2 ^ 63": b"-9223372036854776000", "1e100": b"1e+100", "-1 / 0": b"-inf",
-    }  # fmt: skip
+        "0.1": b"0.1",
+        "1 / 3": b"0.3333333333333333",
+        "1e-5": b"0.00001",
+        "1.5e-7": b"1.5e-7",
+        "-7": b"-7",
+        "-tonumber('0')": b"0",
+        "2 ^ 53 - 1": b"9007199254740991",
+        "1e17": b"100000000000000000",
+        "2 ^ 62": b"4611686018427387904",
+        "-2 ^ 63": b"-9223372036854776000",
+        "1e100": b"1e+100",
+        "-1 / 0": b"-inf",
+    }
 
     found = {number: await client("EVAL", f"return redis.call('echo', {number})", 0) for number in texts}
 

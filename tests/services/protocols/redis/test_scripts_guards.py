@@ -14,9 +14,12 @@ SHOW = """local function show(...)
 end
 """
 HEADERS = [
-    "function t.f(a, b, ...)", "function t:f(a,...)", "function t:f(...)", "t.f = function(a, arg, select, ...)",
+    "function t.f(a, b, ...)",
+    "function t:f(a,...)",
+    "function t:f(...)",
+    "t.f = function(a, arg, select, ...)",
     "function --[[(]] t.f(a -- , c)\r, --[=[ ]] ) ]=] b,\n...\n)",
-]  # fmt: skip
+]
 BODIES = [
     "return a, b, arg, ...",
     "return a, arg.n, arg[1]",

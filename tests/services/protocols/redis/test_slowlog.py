@@ -156,9 +156,17 @@ async def test_no_token_is_shown_even_in_a_mistyped_command(redis, slow):
     await monitor("monitor")
 
     await user.together(
-        ("auht", CLIENT), ("get", CLIENT), ("auth", CLIENT), ("auth", "user", CLIENT + "x"), ("auht", CLIENT + "x"),
-        ("hello", 2, "auht", "user", CLIENT + "x"), ("set", "k", CLIENT), ("multi",), ("get", CLIENT), ("exec",),
-    )  # fmt: skip
+        ("auht", CLIENT),
+        ("get", CLIENT),
+        ("auth", CLIENT),
+        ("auth", "user", CLIENT + "x"),
+        ("auht", CLIENT + "x"),
+        ("hello", 2, "auht", "user", CLIENT + "x"),
+        ("set", "k", CLIENT),
+        ("multi",),
+        ("get", CLIENT),
+        ("exec",),
+    )
 
     lines = await shown(monitor, 7)
     assert lines[0] == '"auth" "(redacted)"' and lines[-1] == '"exec"'

@@ -99,9 +99,13 @@ async def test_a_transaction_is_one_entry(redis, client):
 
 async def test_a_failing_command_in_a_transaction_has_no_effect_and_the_others_run(client):
     replies = await client.together(
-        ("SET", "text", "x"), ("MULTI",), ("SET", "a", 1), ("INCR", "text"), ("MSET", "b", 2, "k" * 16_385, 3),
+        ("SET", "text", "x"),
+        ("MULTI",),
+        ("SET", "a", 1),
+        ("INCR", "text"),
+        ("MSET", "b", 2, "k" * 16_385, 3),
         ("EXEC",),
-    )  # fmt: skip
+    )
     done, *failed = replies[-1]
     assert done == "OK"
     assert [type(each) for each in failed] == [Refused, Refused]

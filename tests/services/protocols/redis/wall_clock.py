@@ -1,6 +1,5 @@
 """A wall clock that tests set."""
 
-
 from tests.helpers import eventually
 
 NOW_MS = 1_800_000_000_000

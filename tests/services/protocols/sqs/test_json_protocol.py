@@ -1,6 +1,5 @@
 """Tests how the SQS JSON protocol treats unknown members and invalid requests."""
 
-
 import pytest
 
 from mufakat_server.services.protocols.sqs import shapes

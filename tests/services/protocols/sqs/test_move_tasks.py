@@ -41,9 +41,12 @@ async def test_dead_letters_are_moved_back(sqs: Sqs) -> None:
     (task,) = await tasks(sqs)
     assert task.pop("StartedTimestamp") > 1_700_000_000_000
     assert task == {
-        **started, **DEAD, "Status": "RUNNING",
-        "ApproximateNumberOfMessagesMoved": 1, "ApproximateNumberOfMessagesToMove": 2,
-    }  # fmt: skip
+        **started,
+        **DEAD,
+        "Status": "RUNNING",
+        "ApproximateNumberOfMessagesMoved": 1,
+        "ApproximateNumberOfMessagesToMove": 2,
+    }
     go_on(sqs, 1, 1)
     assert [each["Status"] for each in await tasks(sqs)] == ["COMPLETED"]
     came = await sqs.received(await sqs.queue("jobs"))

@@ -124,21 +124,27 @@ def test_deeply_nested_parameter_name_is_ignored():
 
 def test_response_has_the_elements_that_sdks_expect():
     message = shapes.Message(
-        message_id="1", body="a <b> & \r\n", attributes={"SentTimestamp": "5"},
+        message_id="1",
+        body="a <b> & \r\n",
+        attributes={"SentTimestamp": "5"},
         message_attributes={"n": MessageAttributeValue("Binary", binary_value=b"\xff")},
-    )  # fmt: skip
+    )
 
     answer = asked("ReceiveMessage").answer(shapes.ReceiveMessageResult([message, message]), "id")
 
-    shown = ("Message", [
-        ("MessageId", "1"),
-        ("Body", "a <b> & \r\n"),
-        ("Attribute", [("Name", "SentTimestamp"), ("Value", "5")]),
-        ("MessageAttribute", [("Name", "n"), ("Value", [("DataType", "Binary"), ("BinaryValue", "/w==")])]),
-    ])  # fmt: skip
-    assert told(answer) == ("ReceiveMessageResponse", [
-        ("ReceiveMessageResult", [shown, shown]), ("ResponseMetadata", [("RequestId", "id")])
-    ])  # fmt: skip
+    shown = (
+        "Message",
+        [
+            ("MessageId", "1"),
+            ("Body", "a <b> & \r\n"),
+            ("Attribute", [("Name", "SentTimestamp"), ("Value", "5")]),
+            ("MessageAttribute", [("Name", "n"), ("Value", [("DataType", "Binary"), ("BinaryValue", "/w==")])]),
+        ],
+    )
+    assert told(answer) == (
+        "ReceiveMessageResponse",
+        [("ReceiveMessageResult", [shown, shown]), ("ResponseMetadata", [("RequestId", "id")])],
+    )
 
 
 @pytest.mark.parametrize(
@@ -176,10 +182,18 @@ def test_error_response_uses_the_query_protocol_code():
     """The error is produced even if no parameter of the request can be parsed."""
     answer = QueryRequest("/", b"%").refuse(SqsError("QueueDoesNotExist", "No <a>\0."), "id")
 
-    assert told(answer) == ("ErrorResponse", [
-        ("Error", [
-            ("Type", "Sender"), ("Code", "AWS.SimpleQueueService.NonExistentQueue"), ("Message", "No <a>\ufffd."),
-            ("Detail", None),
-        ]),
-        ("RequestId", "id"),
-    ])  # fmt: skip
+    assert told(answer) == (
+        "ErrorResponse",
+        [
+            (
+                "Error",
+                [
+                    ("Type", "Sender"),
+                    ("Code", "AWS.SimpleQueueService.NonExistentQueue"),
+                    ("Message", "No <a>\ufffd."),
+                    ("Detail", None),
+                ],
+            ),
+            ("RequestId", "id"),
+        ],
+    )

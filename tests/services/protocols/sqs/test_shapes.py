@@ -78,10 +78,16 @@ def test_each_error_has_the_status_and_query_code_of_the_smithy_model():
         ("InvalidSecurity", "KmsOptInRequired", "OverLimit", "PurgeQueueInProgress", "RequestThrottled"), 403
     )
     prefixed = (
-        "BatchEntryIdsNotDistinct", "BatchRequestTooLong", "EmptyBatchRequest", "InvalidBatchEntryId",
-        "MessageNotInflight", "PurgeQueueInProgress", "QueueDeletedRecently", "TooManyEntriesInBatchRequest",
+        "BatchEntryIdsNotDistinct",
+        "BatchRequestTooLong",
+        "EmptyBatchRequest",
+        "InvalidBatchEntryId",
+        "MessageNotInflight",
+        "PurgeQueueInProgress",
+        "QueueDeletedRecently",
+        "TooManyEntriesInBatchRequest",
         "UnsupportedOperation",
-    )  # fmt: skip
+    )
     codes = {name: f"AWS.SimpleQueueService.{name}" for name in prefixed} | {
         "QueueDoesNotExist": "AWS.SimpleQueueService.NonExistentQueue",
         "QueueNameExists": "QueueAlreadyExists",

@@ -170,10 +170,14 @@ def _described(session: Session, viewer: Session) -> bytes:
     name, library, version = (session.redacted(each).decode() for each in names)
     sub, psub, ssub = (len(session.subscriptions.get(kind, ())) for kind in (CHANNEL, PATTERN, SHARD))
     states = {
-        "O": session.output in session.monitors, "P": session.subscriptions, "x": session.queue is not None,
-        "b": session.waiter, "t": session.tracked, "B": session.tracked and session.tracked.prefixes,
+        "O": session.output in session.monitors,
+        "P": session.subscriptions,
+        "x": session.queue is not None,
+        "b": session.waiter,
+        "t": session.tracked,
+        "B": session.tracked and session.tracked.prefixes,
         "d": session.watch and session.watch.is_dirty,
-    }  # fmt: skip
+    }
     flags = "".join(flag for flag, is_set in states.items() if is_set) or "N"
     memory, queued_bytes = link.memory(), session.queued_size.memory_bytes
     total_bytes = memory.input_bytes + memory.argument_bytes + memory.output_bytes + queued_bytes

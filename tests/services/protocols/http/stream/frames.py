@@ -66,9 +66,7 @@ class Client:
         told: counts the responses by status, error reason or close code.
     """
 
-    def __init__(
-        self, socket: ClientWebSocketResponse, random: Random, frame_bytes: int, told: Counter[str]
-    ) -> None:
+    def __init__(self, socket: ClientWebSocketResponse, random: Random, frame_bytes: int, told: Counter[str]) -> None:
         self._socket = socket
         self._random = random
         self._frame_bytes = frame_bytes
@@ -237,9 +235,12 @@ def left(context: NodeContext, tasks: int) -> dict[str, float]:
     """Returns the nonzero counts of resources that clients left behind. `tasks` is the initial number of tasks."""
     metrics = context.metrics
     gauges = (
-        metrics.mufakat_streams, metrics.mufakat_withdrawals_waiting, metrics.lock_waiters,
-        metrics.cache_fill_waiting, metrics.cache_watching,
-    )  # fmt: skip
+        metrics.mufakat_streams,
+        metrics.mufakat_withdrawals_waiting,
+        metrics.lock_waiters,
+        metrics.cache_fill_waiting,
+        metrics.cache_watching,
+    )
     found = {gauge.name: sum(gauge.rows().values()) for gauge in gauges}
     found["consumers"] = context.parts[WaitLists].waiting
     found["tasks"] = max(0, len(asyncio.all_tasks()) - tasks)

@@ -103,13 +103,20 @@ def cut(random: Random, frame: list[Any]) -> bytes:
 def misshapen(random: Random, frame: list[Any]) -> bytes:
     """Returns the frame with a wrong type or shape in its last request."""
     id, operation, body, options = (*frame[-1], {}, {})[:4]
-    wrong = random.choice((
-        [random.choice(NOT_IDS), operation, body, options],
-        [id, random.choice((None, 1, [], {}, True)), body],
-        [id, operation, body, random.choice(NOT_OPTIONS)],
-        [id, operation, body, options, None],
-        [id], [], {}, None, id, operation,
-    ))  # fmt: skip
+    wrong = random.choice(
+        (
+            [random.choice(NOT_IDS), operation, body, options],
+            [id, random.choice((None, 1, [], {}, True)), body],
+            [id, operation, body, random.choice(NOT_OPTIONS)],
+            [id, operation, body, options, None],
+            [id],
+            [],
+            {},
+            None,
+            id,
+            operation,
+        )
+    )
     return text_of([*frame[:-1], wrong])
 
 

@@ -202,8 +202,9 @@ async def test_pending_requests_per_stream_are_limited(served, monkeypatch):
     refused = await told(socket, 2)
 
     assert [(number, status, body["reason"]) for number, status, body in refused] == [
-        (6, 429, "overloaded"), (7, 429, "overloaded"),
-    ]  # fmt: skip
+        (6, 429, "overloaded"),
+        (7, 429, "overloaded"),
+    ]
     assert refused[0][2]["retry_after_s"] == 1
 
 

@@ -1,6 +1,6 @@
 """Sample keys that make a server use each of its encodings, and a program that records a server's RDB file.
 
-    python -m tests.services.protocols.redis.rdb.samples NAME PATH_OF_THE_SERVER
+python -m tests.services.protocols.redis.rdb.samples NAME PATH_OF_THE_SERVER
 """
 
 import lzma

@@ -206,8 +206,9 @@ AT_THE_LIMIT = (("limit", 1), *sent("1", "2"), *ordered("a1", "b1"), receive(), 
 def selecting(wanted, names):
     attributes = {name: text("1") if name in names else ABSENT for name in NAMES} if names else ABSENT
     result = {"Messages": [{"MessageAttributes": attributes}]}
-    return receiving(f"MessageAttributeNames {wanted}", receive(MessageAttributeNames=wanted), result, RECORDED,
-        NAMED)
+    return receiving(
+        f"MessageAttributeNames {wanted}", receive(MessageAttributeNames=wanted), result, RECORDED, NAMED
+    )
 
 
 RECEIVING = [
@@ -326,13 +327,25 @@ ENDING = [
 ]  # fmt: skip
 
 MOVE_TASKS = [
-    Row("ListMessageMoveTasks", "running", FROM_DEAD,
-        {"Results": [{"Status": "RUNNING", "TaskHandle": ANY, "ApproximateNumberOfMessagesToMove": 1}]}, API, MOVING),
-    Row("ListMessageMoveTasks", "completed", FROM_DEAD,
-        {"Results": [{"Status": "COMPLETED", "TaskHandle": ABSENT, "ApproximateNumberOfMessagesMoved": 1}]}, API,
-        (*MOVING, ("move", 1))),
-    Row("CancelMessageMoveTask", "running", {"TaskHandle": "1"}, {"ApproximateNumberOfMessagesMoved": 0}, API,
-        MOVING),
-]  # fmt: skip
+    Row(
+        "ListMessageMoveTasks",
+        "running",
+        FROM_DEAD,
+        {"Results": [{"Status": "RUNNING", "TaskHandle": ANY, "ApproximateNumberOfMessagesToMove": 1}]},
+        API,
+        MOVING,
+    ),
+    Row(
+        "ListMessageMoveTasks",
+        "completed",
+        FROM_DEAD,
+        {"Results": [{"Status": "COMPLETED", "TaskHandle": ABSENT, "ApproximateNumberOfMessagesMoved": 1}]},
+        API,
+        (*MOVING, ("move", 1)),
+    ),
+    Row(
+        "CancelMessageMoveTask", "running", {"TaskHandle": "1"}, {"ApproximateNumberOfMessagesMoved": 0}, API, MOVING
+    ),
+]
 
 ROWS = [*SENDING, *BATCHES, *RECEIVING, *ENDING, *MOVE_TASKS]
