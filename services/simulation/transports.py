@@ -1,7 +1,8 @@
 """asyncio transports and servers on simulated sockets, for the loop's `create_connection` and `create_server`.
 
 A simulated node uses these classes instead of those of asyncio or uvloop. "Kernel" here means the simulated socket
-below a transport. `tests/simulation/test_sockets.py` runs the same cases against real and simulated sockets.
+below a transport. `tests/simulation/simulator_tests/test_sockets.py` runs the same cases against real and simulated
+sockets.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import aiohttp
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World
 from tests.services.protocols.redis.tools import RedisClient
-from tests.simulation.plan import REDIS_PORT
+from tests.simulation.harness.plan import REDIS_PORT
 
 WITH_REDIS = {"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}
 

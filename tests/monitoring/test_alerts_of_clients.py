@@ -10,7 +10,7 @@ from mufakat_server.services.simulation.skipping import Skipping
 from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
 from tests.monitoring.actions import WITH_REDIS, call, post, redis, repeating, restart, sqs
 from tests.monitoring.recording import alert, recorded, recording_of
-from tests.simulation.plan import REDIS_PORT
+from tests.simulation.harness.plan import REDIS_PORT
 
 pytestmark = pytest.mark.nightly
 

@@ -13,7 +13,7 @@ from mufakat_server.services.protocols.http import listeners
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
 from tests.monitoring.recording import alert, recorded, recording_of
 from tests.services.queue.backlog import backlog_of
-from tests.simulation.busy_host import pause_often
+from tests.simulation.harness.busy_host import pause_often
 from tests.tls import Authority, environ_of
 
 pytestmark = pytest.mark.nightly

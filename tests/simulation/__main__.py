@@ -6,20 +6,20 @@ import sys
 from dataclasses import replace
 from functools import partial
 
-from tests.simulation.campaign import Outcome, report_campaign
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
-from tests.simulation.coverage import FAULTS, MEETINGS, OBSERVATIONS, SHARING, SITUATIONS
+from tests.simulation.harness.campaign import Outcome, report_campaign
+from tests.simulation.harness.coverage import FAULTS, MEETINGS, OBSERVATIONS, SHARING, SITUATIONS
+from tests.simulation.harness.large_commits import LARGE_COMMITS
+from tests.simulation.harness.lost_majority import LOST_MAJORITIES, RARE_LOST_MAJORITIES
+from tests.simulation.harness.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
+from tests.simulation.harness.plan import FAULT_WEIGHTS, MIXED, MODES, OUTSIDE_OF_LEASES, PAYLOADS, SERVICES, Plan
+from tests.simulation.harness.run import Skipped, run_seed
+from tests.simulation.harness.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
+from tests.simulation.harness.shrink import shrink
 from tests.simulation.health import run as health
 from tests.simulation.health.plan import draw_plan
-from tests.simulation.large_commits import LARGE_COMMITS
-from tests.simulation.lost_majority import LOST_MAJORITIES, RARE_LOST_MAJORITIES
-from tests.simulation.payloads import DELIVERIES, PAYLOAD_PATHS, RARE_PAYLOAD_PATHS
-from tests.simulation.plan import FAULT_WEIGHTS, MIXED, MODES, OUTSIDE_OF_LEASES, PAYLOADS, SERVICES, Plan
 from tests.simulation.planted import CORE, load_bugs
-from tests.simulation.run import Skipped, run_seed
-from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
-from tests.simulation.shrink import shrink
 from tests.simulation.space import run as space
 from tests.simulation.space.layout import Layout
 

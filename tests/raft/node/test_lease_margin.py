@@ -9,9 +9,9 @@ from mufakat_server.raft.hooks import PAUSED_TOPIC
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.raft.core.lease_tools import AGREED, acknowledged, answer, heartbeat, leading
 from tests.services.protocols.redis.tools import said
-from tests.simulation.plan import REDIS_PORT
-from tests.simulation.redis_world import connect
-from tests.simulation.redis_world import world as world
+from tests.simulation.fixtures.redis_world import connect
+from tests.simulation.fixtures.redis_world import world as world
+from tests.simulation.harness.plan import REDIS_PORT
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from mufakat_server.raft.core.progress import ProgressState
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.simulated_requests import ask
-from tests.simulation.plan import SMALL_SNAPSHOTS
+from tests.simulation.harness.plan import SMALL_SNAPSHOTS
 
 pytestmark = pytest.mark.long
 

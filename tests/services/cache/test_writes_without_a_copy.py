@@ -7,9 +7,9 @@ import pytest
 
 from mufakat_server.services.base.replicated.versions import RaiseVersion
 from mufakat_server.services.cache import operations, writing
-from tests.simulation.forked import forked
-from tests.simulation.run import run_seed
-from tests.simulation.shrink import kind_of
+from tests.simulation.harness.forked import forked
+from tests.simulation.harness.run import run_seed
+from tests.simulation.harness.shrink import kind_of
 
 VALUES = pytest.mark.parametrize("value", ["small", "x" * writing.WHOLE_BYTES_MAX], ids=["whole", "in pieces"])
 

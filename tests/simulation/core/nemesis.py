@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.simulation.busy_host import BusyHost
 from tests.simulation.core import reconfiguration
 from tests.simulation.core.clients import BURST_MAX
 from tests.simulation.core.node import BOUNDARIES, SimNode
+from tests.simulation.harness.busy_host import BusyHost
 
 if TYPE_CHECKING:
     from tests.simulation.core.world import World

@@ -7,7 +7,7 @@ at once would hide the bugs that need a specific combination.
 from random import Random
 from types import SimpleNamespace
 
-from tests.simulation.busy_host import COUNTERS, draw_load
+from tests.simulation.harness.busy_host import COUNTERS, draw_load
 
 #: The kinds of faults, each with its relative weight if it is enabled.
 FAULT_WEIGHTS = {

@@ -13,13 +13,13 @@ from traceback import format_exc
 from zlib import crc32
 
 from mufakat_server.raft.core.quorum import quorum_size
-from tests.simulation.campaign import Outcome
 from tests.simulation.core.clients import Clients, Operation
 from tests.simulation.core.nemesis import Nemesis
 from tests.simulation.core.node import SimNode
 from tests.simulation.core.plan import Plan
 from tests.simulation.core.reconfiguration import configurations_in_force, has_living_quorum
 from tests.simulation.core.world import World
+from tests.simulation.harness.campaign import Outcome
 from tests.simulation.invariants.observer import Violation
 
 #: Number of events in the fault phase.

@@ -7,8 +7,8 @@ from random import Random
 from typing import NamedTuple
 
 from mufakat_server.services.simulation.world import CLIENT_PORT, World
+from tests.simulation.clients.http_connection import Answer, ConnectionClosed, Wire, message
 from tests.simulation.health.plan import Load, Plan
-from tests.simulation.http_connection import Answer, ConnectionClosed, Wire, message
 
 TIMEOUT_S = 5.0
 #: The mean pause between two requests of a probe.

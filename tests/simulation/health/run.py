@@ -23,13 +23,13 @@ from unittest.mock import patch
 
 from mufakat_server.raft.health.monitor import Monitor
 from mufakat_server.services.simulation.world import World, WorldFailed, open_world
-from tests.simulation.campaign import Outcome
-from tests.simulation.forked import forked
+from tests.simulation.fixtures.http_requests import ask
+from tests.simulation.harness.campaign import Outcome
+from tests.simulation.harness.forked import forked
+from tests.simulation.harness.run import STORY_LINES, fixed_version
 from tests.simulation.health.clients import Clients, Request
 from tests.simulation.health.conditions import Conditions
 from tests.simulation.health.plan import KINDS, SCARCE, Plan, draw_plan
-from tests.simulation.http_requests import ask
-from tests.simulation.run import STORY_LINES, fixed_version
 
 SETTLE_S, MEASURED_S, TEN_MINUTES_S = 15, 12, 600
 #: The time from a transfer until all nodes follow the new leader.

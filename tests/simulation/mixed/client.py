@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from tests.services.protocols.redis.tools import RedisClient as RedisWire
 from tests.services.protocols.redis.tools import Refused
-from tests.simulation.client import Client, NotDone, Unknown
-from tests.simulation.redis_clients import RedisCacheClient
+from tests.simulation.clients.client import Client, NotDone, Unknown
+from tests.simulation.clients.redis_clients import RedisCacheClient
 
 if TYPE_CHECKING:
     from tests.simulation.mixed.workload import Workload

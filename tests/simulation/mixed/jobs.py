@@ -14,7 +14,7 @@ from collections.abc import Iterator, Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from tests.simulation.client import NotDone, Unknown
+from tests.simulation.clients.client import NotDone, Unknown
 from tests.simulation.mixed.client import Command, is_expired_error, transaction
 from tests.simulation.mixed.locks import LATE_US, TTLS_MS, LockUser
 

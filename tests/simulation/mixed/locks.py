@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from unittest.mock import patch
 
 from mufakat_server.services.protocols.redis.writes.pending import Pending
+from tests.simulation.clients.redis_clients import RELEASE
 from tests.simulation.mixed.client import Command, MixedClient, transaction
 from tests.simulation.mixed.replicas import LOCK
-from tests.simulation.redis_clients import RELEASE
 
 if TYPE_CHECKING:
     from tests.simulation.mixed.workload import Workload

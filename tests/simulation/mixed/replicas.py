@@ -17,7 +17,7 @@ from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC, LineStore
 
 if TYPE_CHECKING:
-    from tests.simulation.run import Run
+    from tests.simulation.harness.run import Run
 
 #: The start of the name of each lock.
 LOCK = "lock-"

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from mufakat_server.services.base.replicated.versions import ANNOUNCED_WRITES_SINCE
 from mufakat_server.services.cache.replicated.tables.key_tags import WRITES, key_tag
 from tests.services.protocols.redis.tools import Refused
-from tests.simulation.client import NotDone, Unknown
+from tests.simulation.clients.client import NotDone, Unknown
 from tests.simulation.mixed.client import Command, MixedClient, is_expired_error, transaction
 from tests.simulation.mixed.value_checker import DELETE, FLUSH, TAG, WRITE, Invalidation, Read, Value
 

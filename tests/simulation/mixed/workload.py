@@ -14,7 +14,7 @@ from mufakat_server.raft.versions import Versions
 from mufakat_server.services.base.replicated.versions import KNOWN
 from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.eviction_policies import POLICIES
-from tests.simulation.client import NotDone, Unknown
+from tests.simulation.clients.client import NotDone, Unknown
 from tests.simulation.mixed.client import MixedClient
 from tests.simulation.mixed.jobs import JobRecord, Worker, check_jobs
 from tests.simulation.mixed.locks import LockUser, answers_timed
@@ -24,7 +24,7 @@ from tests.simulation.mixed.value_checker import ValueRecord, check_values
 from tests.simulation.mixed.values import ValueUser
 
 if TYPE_CHECKING:
-    from tests.simulation.run import Run
+    from tests.simulation.harness.run import Run
 
 #: Longest pause of the administrator between two changes.
 CHANGE_S = 1.0

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from tests.simulation.plan import MIXED
+from tests.simulation.harness.plan import MIXED
 from tests.simulation.planted import Bug
 
 _REDIS = "services.protocols.redis."

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from tests.simulation.plan import TRANSACTIONS
+from tests.simulation.harness.plan import TRANSACTIONS
 from tests.simulation.planted import Bug
 
 _FORWARDER = "services.protocols.redis.writes.forwarder:Forwarder."

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.payload_refs import Listed, Payload, ref_of
-from tests.simulation.plan import PAYLOADS
+from tests.simulation.harness.plan import PAYLOADS
 from tests.simulation.planted import Bug
 
 _RECEIVING = "raft.snapshots.transfer:SnapshotReceiving"

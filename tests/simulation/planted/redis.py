@@ -1,6 +1,6 @@
 """Planted bugs in the Redis protocol: missing conflict checks, repeated commits, and lost or repeated elements."""
 
-from tests.simulation.plan import TRANSACTIONS
+from tests.simulation.harness.plan import TRANSACTIONS
 from tests.simulation.planted import Bug
 
 BUGS = (

@@ -1,6 +1,6 @@
 """Planted bugs that break the strict serializability of the cache."""
 
-from tests.simulation.plan import TRANSACTIONS
+from tests.simulation.harness.plan import TRANSACTIONS
 from tests.simulation.planted import Bug
 
 _FILL = "    results = await _read_through_log("

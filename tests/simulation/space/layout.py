@@ -5,7 +5,7 @@ from random import Random
 
 from mufakat_server.services.simulation.disk import Volume
 from mufakat_server.services.simulation.world import World
-from tests.simulation.plan import REDIS_PORT, SERVICES
+from tests.simulation.harness.plan import REDIS_PORT, SERVICES
 
 MIB = 1 << 20
 #: Each node has its own volume; all share one; one node has a smaller one; all share one that cannot fill up.

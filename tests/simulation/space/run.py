@@ -21,8 +21,8 @@ from unittest.mock import patch
 from mufakat_server.raft.payloads.keeper import PayloadKeeper
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import WorldFailed, captured_logs, virtual_keepalive
-from tests.simulation.campaign import Outcome
-from tests.simulation.run import STORY_LINES, fixed_version
+from tests.simulation.harness.campaign import Outcome
+from tests.simulation.harness.run import STORY_LINES, fixed_version
 from tests.simulation.space.clients import KINDS, Client, KeepsFailing
 from tests.simulation.space.layout import AMPLE, MIB, OWN, SHARED, UNEQUAL, Layout
 

@@ -1,4 +1,5 @@
-"""Tests the Sentinel of a node that knows no other node. See `tests/simulation/test_sentinel.py` for failovers."""
+"""Tests the Sentinel of a node that knows no other node. See `tests/simulation/node_tests/test_sentinel.py` for
+failovers."""
 
 from mufakat_server.raft.errors import Stopping
 from tests.services.protocols.redis.tools import Pushed, Refused

@@ -1,0 +1,1 @@
+"""The checks of the clients' histories and of whole nodes. `tests.simulation.invariants` has Raft's invariants."""

@@ -1,0 +1,1 @@
+"""The runs of whole nodes: their plans, faults and phases, and the campaigns of many seeds."""

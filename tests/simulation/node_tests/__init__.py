@@ -1,0 +1,1 @@
+"""Tests of the product on simulated nodes."""
