@@ -54,11 +54,9 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: up down status logs kill-leader start scale dev
 .PHONY: test test-long test-nightly test-all test-deployment test-kubernetes test-docker test-redis lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
-.PHONY: sim sim-selftest sim-admission sim-shell sim-space sim-health sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
-.PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-sick bench-limited bench-writer bench-transfer bench-backlog bench-python
-.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
+
+include tests/faults.mk bench/benchmarks.mk
 
 # make ignores a misspelled variable, and rejects an unknown target only after it has run the others. Both
 # `make kill-leader cache` and `make kill-leader group=cache` would kill the leader of the default group.
@@ -69,7 +67,7 @@ LOWER_CASE := $(call ON_COMMAND_LINE,group Group mib mode n node Node part port_
 $(call REJECT,$(LOWER_CASE),Write the variable `$(firstword $(LOWER_CASE))` in upper case)
 $(call REJECT,$(call ON_COMMAND_LINE,GROUPS NODES),Write GROUP or NODE in the singular)
 # `lock` is also a target, but never follows these.
-TARGETS := $(filter-out lock,$(shell sed -n 's/^\.PHONY://p' Makefile))
+TARGETS := $(filter-out lock,$(shell sed -n 's/^\.PHONY://p' $(MAKEFILE_LIST)))
 STRAY := $(firstword $(if $(call ASKED,kill-leader scale down start logs),$(filter-out $(TARGETS) help-%,$(MAKECMDGOALS))))
 ifneq ($(and $(call ASKED,down),$(STRAY)$(if $(filter-out down,$(MAKECMDGOALS)),,$(call ON_COMMAND_LINE,GROUP NODE))),)
 $(error `down` stops all nodes and takes no name. `$(BIN)/mufakat stop NODE` stops one)
@@ -92,11 +90,11 @@ help:
 	@awk -F ':.*## ' '/^##@ [A-Z]/ {print substr($$0, 5)} \
 		/^##@ [a-z]/ {if (!more++) print "More targets"; split(substr($$0, 5), topic, ": "); \
 			printf "  make %-17s %s\n", "help-" topic[1], topic[2]} \
-		/^[a-z-]+:.*## / && !more {printf "  make %-12s %s\n", $$1, $$2}' Makefile
+		/^[a-z-]+:.*## / && !more {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 help-%:
 	@awk -F ':.*## ' '/^##@ / {shown = /^##@ $*:/} END {if (!count) {print "No such topic; see `make help`."; exit 1}} \
-		/^[a-z-]+:.*## / && shown {count++; printf "  make %-18s %s\n", $$1, $$2}' Makefile
+		/^[a-z-]+:.*## / && shown {count++; printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 ##@ Cluster
 
@@ -177,127 +175,6 @@ test-docker: $(DEV) $(wildcard $(WHEELS))  ## run the tests that need a Docker e
 test-redis: $(DEV) $(REDIS_7_4)/bin/redis-server  ## compare with Redis 7.4 from conda-forge: MAMBA=micromamba|conda
 	@TEST_REDIS_7_4=$(REDIS_7_4)/bin/redis-server $(PYTEST) -m "not docker" \
 		$$(grep -rl --include 'test_*.py' needs_redis_7_4 tests)
-
-##@ faults: simulation, fuzzing, faults on real clusters
-
-sim: $(DEV)  ## simulate groups of Raft cores: SEEDS=n SEED=first
-	@$(BIN)/python -m tests.simulation --core --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
-
-sim-selftest: $(DEV)  ## plant bugs in Raft, and check that a seed catches each
-	@$(BIN)/python -m tests.simulation --core --selftest
-
-sim-admission: $(DEV)  ## try every order of a few wipes, stops, starts, cuts and recoveries
-	@$(BIN)/python -m tests.raft.admission.search
-
-sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
-	@$(BIN)/python -m tests.simulation --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
-	@$(BIN)/python -m tests.simulation --payloads --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
-
-sim-space: $(DEV)  ## fill and empty small disks in the simulated world: SEEDS=n SEED=first
-	@$(BIN)/python -m tests.simulation --space --coverage --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
-
-sim-health: $(DEV)  ## compare simulated runs with and without the verdicts of sickness: SEEDS=n SEED=first
-	@$(BIN)/python -m tests.simulation --health --coverage --seeds $(or $(SEEDS),500) $(if $(SEED),--seed $(SEED))
-
-sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core, and check that a seed catches each
-	@$(BIN)/python -m tests.simulation --selftest
-
-fuzz-stream: $(DEV)  ## send random frames to a node's stream: FRAMES=n SEED=n
-	@$(BIN)/python -m tests.services.protocols.http.stream.frames --frames $(or $(FRAMES),20000) $(if $(SEED),--seed $(SEED))
-
-fuzz-http: $(DEV)  ## send requests generated from /openapi.json for ten minutes: SECONDS=n SEED=n
-	@$(BIN)/python -m tests.services.protocols.http.openapi.run --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
-
-fuzz-lua: $(DEV)  ## run generated Lua scripts and check that none ends its process: SCRIPTS=n SEED=first
-	@$(BIN)/python -m tests.services.protocols.redis.lua_fuzz $(if $(SCRIPTS),--scripts $(SCRIPTS)) $(if $(SEED),--seed $(SEED))
-
-chaos-clients: $(DEV)  ## measure the pauses of Redis and SQS clients in four languages under faults: ONLY=text FAULT=name
-	@$(BIN)/python -m tests.chaos.clients $(if $(ONLY),--only "$(ONLY)") $(if $(FAULT),--fault "$(FAULT)")
-
-chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs use the library: SECONDS=n SEED=n (partitions as root)
-	$(BIN)/python -m tests.chaos.library --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
-
-chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minutes while clients write: SECONDS=n SEED=n
-	@$(BIN)/python -m tests.chaos.operator --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
-
-chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n FROM=release
-	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED)) \
-		$(if $(FROM),--release $(FROM))
-
-soak: $(DEV)  ## load all services for an hour, with a fault each minute: SECONDS=n SEED=n ONLY=protocol (partitions as root)
-	@$(BIN)/python -m tests.chaos.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) \
-		$(if $(ONLY),--only "$(ONLY)")
-
-##@ benchmarks: throughput, latency, memory, comparisons
-
-bench: $(DEV)  ## measure the main figures of the docs (about 55 minutes): ONLY=section or scenario SECONDS=per run QUICK=1
-	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) $(if $(QUICK),--quick)
-
-bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload STREAM=1
-	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)") $(if $(STREAM),--stream)
-
-bench-peers: $(DEV)  ## compare with others (needs Go): ONLY=etcd|NATS|Redis|RabbitMQ ROWS=text RUNS=n SECONDS=n CHECKOUT=path
-	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
-		$(if $(ROWS),--rows "$(ROWS)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
-
-bench-python: $(DEV)  ## compare with redis-py and Celery: ONLY=library|jobs SYSTEM=name RUNS=n SECONDS=n CHECKOUT=path
-	@$(BIN)/python -m bench.python $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS)) \
-		$(if $(SYSTEM),--system "$(SYSTEM)") $(if $(RUNS),--rounds $(RUNS)) $(if $(CHECKOUT),--checkout "$(CHECKOUT)")
-
-bench-busy: $(DEV)  ## compare with etcd on a busy host (about 15 minutes): ONLY=pauses|loops|idle|killed|sharers|frozen RUNS=n
-	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
-
-bench-sick: $(DEV)  ## compare with etcd while one node is sick (about 2 minutes): ONLY=leader|follower|disk RUNS=n
-	@$(BIN)/python -m bench.sick $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
-
-bench-limited: $(DEV)  ## count elections in containers with 0.2 processors each, for five minutes: SECONDS=n
-	@$(BIN)/python -m bench.busy.containers $(if $(SECONDS),--seconds $(SECONDS))
-
-bench-redis: $(DEV)  ## compare Redis commands and BullMQ jobs with Redis, alone and with replicas: ONLY=text SECONDS=per run
-	@$(BIN)/python -m bench.redis_benchmark $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
-
-bench-transfer: $(DEV)  ## import a million keys from Redis during a leader kill, export them, and compare
-	$(BIN)/python -m bench.transfer
-
-bench-backlog: $(DEV)  ## check a backlog on disk, and a large cache: PART="table large cycle cache drained" MIB=size
-	@$(BIN)/python -m bench.backlog $(PART) $(if $(MIB),--mib $(MIB))
-
-bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script
-	$(BIN)/python -m bench.one_writer
-
-bench-report: $(DEV)  ## update the measured tables and charts of the docs from the results of `make bench`
-	@$(BIN)/python -m bench.report
-
-bench-locust: $(BENCH)  ## start Locust's web page on port 8089 to generate load: ADDRESS=http://a.node:8001
-	@$(BIN)/locust --locustfile bench/locustfile.py --web-host 127.0.0.1 $(if $(ADDRESS),--host $(ADDRESS))
-
-bench-calls: $(DEV)  ## count the nodes' Python function calls per request: BASE=commit to compare with
-	@$(BIN)/python -m bench.calls $(BASE)
-
-bench-memory: $(DEV)  ## measure the bytes per lock, queued message and cache key
-	$(BIN)/python -m bench.costs.memory
-
-bench-bounds: $(DEV)  ## measure work that could block a node: the next three targets
-	@status=0; for each in scripts entries rounds; do \
-		$(MAKE) --no-print-directory bench-$$each || status=1; echo; done; exit $$status
-
-bench-scripts: $(DEV)  ## measure CPU time of the most expensive Redis scripts
-	@$(BIN)/python -m bench.costs.scripts
-
-bench-entries: $(DEV)  ## measure CPU time of the most expensive log entry of each command: ONLY=text
-	@$(BIN)/python -m bench.costs.entries $(if $(ONLY),--only "$(ONLY)")
-
-bench-rounds: $(DEV)  ## measure the longest event loop stall under many concurrent requests: ONLY=text
-	@$(BIN)/python -m bench.costs.loop_stall $(if $(ONLY),--only "$(ONLY)")
-
-bench-snapshot: $(DEV)  ## measure the longest event loop stall during a snapshot of a million messages
-	$(BIN)/python -m bench.costs.snapshot_stall
-
-bench-network: $(DEV)  ## measure writes and elections on slow networks and disks (as root, with Debian's vde-wirefilter)
-	@$(BIN)/python -m bench.faults.network $(if $(SECONDS),--seconds $(SECONDS))
-
-bench-cache: $(DEV)  ## measure how long a frozen node delays the writes of a cache line that it holds
-	$(BIN)/python -m bench.costs.cache
 
 ##@ maintenance: pictures, dashboards, lock files, releases
 

@@ -521,7 +521,7 @@ def test_no_error_is_silently_swallowed():
 
 def test_assertions_are_never_switched_off():
     """Assertions protect the log, so no script may start Python with -O."""
-    places = [ROOT / "Makefile", *(ROOT / "docker").rglob("*"), *(ROOT / ".ci").rglob("*")]
+    places = [ROOT / "Makefile", *ROOT.glob("*/*.mk"), *(ROOT / "docker").rglob("*"), *(ROOT / ".ci").rglob("*")]
 
     for path in (place for place in places if place.is_file() and place.suffix not in (".whl", ".pyc")):
         text = path.read_text("utf-8")

@@ -13,7 +13,9 @@ from release.packages import SERVER_PACKAGES
 from tests.simulation.planted import load_bugs
 
 ROOT = Path(__file__).parent.parent
-MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
+MAKEFILE = "".join(
+    (ROOT / name).read_text("utf-8") for name in ("Makefile", "tests/faults.mk", "bench/benchmarks.mk")
+)
 TOP_PAGES = [*sorted(path.name for path in ROOT.glob("*.md")), ".github/CONTRIBUTING.md", ".github/SECURITY.md"]
 PAGES = [*(ROOT / name for name in TOP_PAGES), *ROOT.glob("docs/**/*.md")]
 
